@@ -194,13 +194,16 @@ impl PartitionPlane {
 
     fn change_lead(&mut self, lead: Lead) {
         let handovers = &mut self.handovers;
-        if std::mem::replace(&mut handovers.lead, lead) == lead || handovers.is_stopping {
+        let earlier = std::mem::replace(&mut handovers.lead, lead);
+        if earlier == lead || handovers.is_stopping {
             return;
         }
-        if lead
+        let is_other_node = lead
             .successor()
-            .is_some_and(|it| handovers.backoffs_for.replace(it) != Some(it))
-        {
+            .is_some_and(|it| handovers.backoffs_for.replace(it) != Some(it));
+        // Earlier handovers must not keep a group on a node that has just become unable to work.
+        let begins_to_leave = matches!(lead, Lead::Leave(_)) && !matches!(earlier, Lead::Leave(_));
+        if is_other_node || begins_to_leave {
             handovers.backoffs.clear();
         }
         self.plan_handovers();

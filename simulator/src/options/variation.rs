@@ -65,6 +65,8 @@ pub(crate) struct Variation {
     /// Whether nodes scrub their files. Otherwise polls and transfers find the damage first.
     pub(crate) has_scrub: bool,
     pub(crate) has_operator: bool,
+    /// Whether `cluster.front` is set. No seed draws it, because the clients reach every node.
+    pub(crate) has_front: bool,
     /// Backups, evictions and logins as over HTTP.
     pub(crate) has_tools: bool,
     /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
@@ -114,6 +116,7 @@ impl Default for Variation {
             has_batches: false,
             has_scrub: false,
             has_operator: false,
+            has_front: false,
             has_tools: false,
             has_recovery: false,
             has_node_faults: false,
@@ -239,6 +242,7 @@ impl Variation {
             "vouch" => self.coalesces_heartbeats = truth()?,
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
+            "front" => self.has_front = truth()?,
             "operator" => self.has_operator = truth()?,
             "mixup" => {
                 self.mixup = match value {

@@ -25,6 +25,10 @@ const AMPLE_BUDGET: usize = 4 << 30;
 static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
 static HOLDING: LazyLock<Config> =
     LazyLock::new(|| Config::parse("node.feature_level_max = 1").expect("a key"));
+static BEHIND_FRONT: LazyLock<Config> = LazyLock::new(|| {
+    let text = "[cluster]\nenabled = true\nfront = { host = 'front.invalid', ports.tcp = 1 }";
+    Config::parse(text).expect("keys")
+});
 
 pub(crate) fn shares(variation: &Variation) -> Shares {
     Shares::of(variation.budget.unwrap_or(AMPLE_BUDGET))
@@ -58,7 +62,9 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         _ => config.replica_count,
     };
     let is_last = config.replica + 1 == config.replica_count;
-    let keys = if variation.pins_level && is_last && !seed.is_multiple_of(5) {
+    let keys = if variation.has_front {
+        &BEHIND_FRONT
+    } else if variation.pins_level && is_last && !seed.is_multiple_of(5) {
         &HOLDING
     } else {
         &DEFAULTS

@@ -2,6 +2,7 @@
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::planes::{Mishap, Slip};
+use biplane_simulator::play::Play;
 use biplane_wire::GroupId;
 
 use crate::stage::{Stage, WAIT_TIMEOUT, partition, perform};
@@ -199,6 +200,58 @@ fn free_space_that_comes_and_goes_moves_the_groups_once() {
             views.iter().zip(once).all(|(view, once)| *view <= once),
             &format!("few views, not {views:?}"),
         );
+        stage.expect_acknowledged();
+    });
+}
+
+/// Fills or frees the disks of these nodes. A node notices a full disk at its next write.
+fn fill(stage: &mut Stage, nodes: &[u8], is_full: bool) {
+    for node in nodes {
+        stage.play.fill_disk(*node, is_full);
+    }
+    stage.begin_login(stage.leader(GroupId::METADATA).unwrap_or(0));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_primary_with_a_full_disk_hands_over_to_peers_whose_disks_have_often_been_full() {
+    perform(3, &[], |stage| {
+        with_messages(stage);
+        for _ in 0..8 {
+            for is_full in [true, false] {
+                fill(stage, &[0, 1, 2], is_full);
+                stage.play.run(5 * TIMEOUT);
+            }
+        }
+        let full = one_leader_but(stage, &[]);
+        fill(stage, &[full], true);
+        stage.play.run(5 * TIMEOUT);
+        let leaders = [GroupId::METADATA, partition()].map(|it| stage.leader(it));
+        let has_moved = leaders.iter().all(|it| it.is_some_and(|node| node != full));
+        stage.expect(has_moved, "other primaries");
+        stage.write(3);
+        fill(stage, &[full], false);
+        stage.expect_acknowledged();
+    });
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn behind_a_front_a_partition_follows_the_metadata_primary_although_all_disks_have_filled() {
+    perform(3, &["front=true"], |stage| {
+        with_messages(stage);
+        stage.play.suffer(0, Mishap::Lead(1), 0);
+        let leads = |play: &Play| {
+            let metadata = play.replica(1, GroupId::METADATA);
+            metadata.is_some_and(|it| it.is_primary() && it.is_normal())
+        };
+        let has_moved = stage.play.run_while_not(WAIT_TIMEOUT, leads);
+        let is_apart = has_moved && stage.leader(partition()) == Some(0);
+        stage.expect(is_apart, "the partition has yet to follow");
+        fill(stage, &[0, 1, 2], true);
+        one_leader_but(stage, &[]);
+        stage.store(1);
+        fill(stage, &[0, 1, 2], false);
         stage.expect_acknowledged();
     });
 }

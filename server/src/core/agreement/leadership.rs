@@ -8,7 +8,8 @@
 //! its peers over the encryption key. It then chooses one successor for all its groups: the first
 //! *fit* node, counting replica ids upwards from the metadata primary and wrapping around. A node
 //! is fit if it is not leaving, its metadata replica has its data and a quorum, its partitions are
-//! open, and its last disk or key fault is at least `UNFIT_INTERVALS` ago. To be sure that the
+//! open, and its last disk or key fault is at least `UNFIT_INTERVALS` ago. A node that cannot work
+//! does not wait for a fit one, and takes any peer that is not leaving. To be sure that the
 //! successor is alive, the leaving node starts a *round*: it raises a number in its report, which
 //! its peers *answer* at once by echoing it in theirs.
 
@@ -62,6 +63,10 @@ pub(super) struct Leadership {
     pub(super) is_drained: bool,
     is_stopping: bool,
     is_leaving: bool,
+    /// Whether the node is stopping or has a fault, so that any peer would serve its groups better.
+    cannot_work: bool,
+    /// Whether clients reach only the metadata primary, through `cluster.front`.
+    pub(super) has_front: bool,
     fault: Option<Fault>,
     /// The metadata view in which the node has status Normal, and the tick at which that began.
     view: Option<(View, u64)>,
@@ -99,8 +104,10 @@ impl Leadership {
         own.is_leaving = self.is_leaving;
         own.round = self.round;
         own.settled_view = self.stable_view(interval, now);
-        own.is_fit =
-            self.has_recovered(interval, now) && metadata.unready().is_none() && has_opened;
+        own.is_disk_full = causes.is_disk_full;
+        let can_work = !self.is_leaving && metadata.unready().is_none() && has_opened;
+        own.had_recent_fault = can_work && self.has_recent_fault(interval, now);
+        own.is_fit = can_work && !own.had_recent_fault;
     }
 
     pub(super) fn lead(&self) -> Lead {
@@ -113,12 +120,9 @@ impl Leadership {
         conditions.spread_hosts = self.spread.candidates();
     }
 
-    /// Whether the node is not leaving, and its last fault is long enough ago.
-    fn has_recovered(&self, interval: u64, now: u64) -> bool {
-        !self.is_leaving
-            && self
-                .fault
-                .is_none_or(|it| now >= it.last_tick + it.unfit_intervals * interval)
+    fn has_recent_fault(&self, interval: u64, now: u64) -> bool {
+        self.fault
+            .is_some_and(|it| now < it.last_tick + it.unfit_intervals * interval)
     }
 
     /// Returns the metadata view, once it has lasted long enough for partitions to follow it.
@@ -164,7 +168,8 @@ impl Leadership {
                 unfit_intervals,
             });
         }
-        self.is_leaving = has_fault || causes.is_stopping || self.is_drained;
+        self.cannot_work = has_fault || causes.is_stopping;
+        self.is_leaving = self.cannot_work || self.is_drained;
         // A stopping node asks once. Any other leaving node asks again in every report interval.
         let begins_stop = causes.is_stopping && !std::mem::replace(&mut self.is_stopping, true);
         if !self.is_leaving {
@@ -178,8 +183,9 @@ impl Leadership {
         }
     }
 
-    /// Ends the round when the best candidate has answered: fit ones come first, and then the order
-    /// of replica ids decides. After the timeout, the best one among those that have answered wins.
+    /// Ends the round when the best candidate has answered: fit ones come first, then those that
+    /// can work, and then the order of replica ids decides. After the timeout, the best one among
+    /// those that have answered wins.
     fn choose_successor(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
         let Some(since) = self.asking_since else {
             return;
@@ -187,9 +193,9 @@ impl Leadership {
         let count = peers.settings().nodes;
         let rank = |peer: &Peer| {
             let it = peer.condition()?;
-            // A stopping node cannot keep its groups, so it also accepts a member that is not fit.
-            let may_lead = it.is_fit || self.is_stopping && it.is_member && !it.is_leaving;
-            may_lead.then_some((!it.is_fit, (peer.id.0 + count - primary.0) % count))
+            let may_lead = it.is_fit || self.cannot_work && it.is_member && !it.is_leaving;
+            let distance = (peer.id.0 + count - primary.0) % count;
+            may_lead.then_some((!it.is_fit, !it.can_work(), distance))
         };
         let has_answered = |it: &&Peer| it.report.as_ref().is_some_and(|it| it.echo == self.round);
         let is_late = now >= since + ANSWER_TICKS;
@@ -230,8 +236,23 @@ impl Leadership {
         if causes.is_stalled || causes.is_disk_full && is_needed {
             return Lead::Keep;
         }
+        let stable = self
+            .stable_view(interval, now)
+            .filter(|_| !mutated!(GroupsStayApart));
+        let is_primary_settled = |is_suitable: fn(Condition) -> bool| {
+            let is_settled = |peer: Condition| is_suitable(peer) && peer.settled_view == stable;
+            stable.is_some() && peers.with_condition(is_settled).contains(primary)
+        };
         if self.is_leaving {
             return match self.successor {
+                // While all disks are full, consumers must still reach the partitions, because
+                // their offsets let retention free space.
+                None if self.has_front
+                    && peers.with_condition(|it| !it.is_leaving).is_empty()
+                    && is_primary_settled(|it| it.is_disk_full && !it.is_stalled) =>
+                {
+                    Lead::Gather(primary)
+                }
                 // Without a successor the node keeps its groups, unless its only hope is an older
                 // peer. That peer cannot report whether it is fit, but may be better than a full
                 // disk.
@@ -241,13 +262,8 @@ impl Leadership {
                 successor => Lead::Leave(successor),
             };
         }
-        let stable = self
-            .stable_view(interval, now)
-            .filter(|_| !mutated!(GroupsStayApart));
-        let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == stable;
-        let is_preferred =
-            primary == config.replica || peers.with_condition(is_ready).contains(primary);
-        if stable.is_some() && is_preferred {
+        if stable.is_some() && primary == config.replica || is_primary_settled(Condition::can_work)
+        {
             Lead::Gather(primary)
         } else {
             Lead::Keep

@@ -116,6 +116,12 @@ pub(super) struct Condition {
     pub(super) wants_lead: bool,
     /// Whether the node can take over any group.
     pub(super) is_fit: bool,
+    /// Whether the node is unfit only because its last fault is too recent.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) had_recent_fault: bool,
+    /// Whether the node's disk has no space for messages.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) is_disk_full: bool,
     /// Whether this report counts as a heartbeat of every partition that the node leads.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) vouches: bool,
@@ -146,6 +152,13 @@ pub(super) struct Condition {
     /// A number that a leaving node raises to find live peers that can take over its primaries.
     /// Peers echo it at once.
     pub(super) round: u64,
+}
+
+impl Condition {
+    /// Whether the node could lead any group now, however unreliable it has been.
+    pub(super) fn can_work(self) -> bool {
+        self.is_fit || self.had_recent_fault
+    }
 }
 
 /// Everything that a node tells a peer about itself.

@@ -346,6 +346,7 @@ impl Core {
             has_key_mismatch: it.settings.has_key_mismatch(),
         };
         let leadership = &mut it.leadership;
+        leadership.has_front = self.policy.shared_address.is_some();
         let has_opened = self.monitor.has_opened_groups();
         leadership.update(
             causes,
