@@ -1,9 +1,8 @@
 //! `--timeout` for the commands that ask a cluster: one deadline for the whole process, so that no
 //! wait can escape it.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command};
 use parking_lot::Mutex;
@@ -16,7 +15,6 @@ pub(super) const ID: &str = "deadline";
 /// How long a command that has asked for it may take to end by itself.
 const GRACE: Duration = Duration::from_secs(5);
 
-static INSTANT: OnceLock<Option<Instant>> = OnceLock::new();
 static HAS_PASSED: AtomicBool = AtomicBool::new(false);
 /// The message that is printed if the grace period ends too; `None` for a command without a grace
 /// period.
@@ -34,11 +32,6 @@ pub(super) fn wait_out_grace() {
         std::thread::sleep(GRACE);
         TIMEOUT_MESSAGE.lock().iter().for_each(words::complain);
     }
-}
-
-/// When the deadline passes, if there is one.
-pub(super) fn instant() -> Option<Instant> {
-    *INSTANT.get()?
 }
 
 pub(super) fn has_passed() -> bool {
@@ -78,7 +71,6 @@ pub fn enforce(matches: &ArgMatches) {
     if let Some(matches) = nested.last()
         && let Ok(Some(&timeout)) = matches.try_get_one::<Duration>(ID)
     {
-        INSTANT.get_or_init(|| Instant::now().checked_add(timeout));
         std::thread::spawn(move || {
             std::thread::sleep(timeout);
             words::complain(format_args!(

@@ -53,13 +53,12 @@ fn a_member_outlasts_a_reader_that_is_slower_than_its_heartbeat() {
 
 #[test]
 #[ignore = "timed: scripts/test-thorough"]
-fn a_member_leaves_at_its_timeout_and_the_next_goes_on() {
+fn a_member_leaves_at_its_timeout_and_the_next_gets_what_was_not_read() {
     let site = Site::start(1);
     let lines = fill(&site);
     let mut member = spawn(&site, "consume s t --group g --timeout 3s");
     assert_eq!(member.wait().unwrap().code(), Some(1));
-    let mut shown = String::from_utf8(member.wait_with_output().unwrap().stdout).unwrap();
-    shown.push_str(&site.run("consume s t --group g"));
+    let shown = site.run("consume s t --group g");
     assert!(shown == lines, "{} lines", shown.lines().count());
 }
 

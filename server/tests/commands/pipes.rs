@@ -1,8 +1,9 @@
 //! No line is lost in a pipe: neither before a `produce` that is stopped, nor behind a
-//! `consume --group` whose reader goes away.
+//! `consume --group` whose reader is late or goes away.
 
-use std::io::{Read as _, Write as _};
-use std::os::fd::AsFd;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -162,22 +163,90 @@ fn a_follower_stores_offsets_as_its_pipe_is_read_also_of_a_partition_that_has_mo
     assert!(repeated.is_empty() || !was_in_time, "{repeated}");
 }
 
+/// Starts a member whose output is a socket pair, as under Node.js, or else a pipe.
+fn member_behind(site: &Site, is_socket: bool, flags: &str) -> (Child, std::fs::File) {
+    let (ours, theirs): (OwnedFd, OwnedFd) = if is_socket {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        (ours.into(), theirs.into())
+    } else {
+        let (ours, theirs) = std::io::pipe().unwrap();
+        (ours.into(), theirs.into())
+    };
+    let mut command = site.command(&format!("consume s t --group {flags}"));
+    let member = command.stdout(theirs).stderr(Stdio::piped()).spawn();
+    (member.unwrap(), ours.into())
+}
+
+#[test]
+fn a_member_stores_what_is_read_from_a_socket_and_nothing_that_is_discarded() {
+    let site = Site::start(1);
+    let lines = numbers(0..100);
+    site.produce("s t --create", &lines);
+    let (member, socket) = member_behind(&site, true, "g");
+    wait_until_it_holds(&socket, lines.len());
+    drop(socket);
+    printed(member.wait_with_output().unwrap());
+
+    let (member, socket) = member_behind(&site, true, "g");
+    assert_eq!(std::io::read_to_string(socket).unwrap(), lines);
+    printed(member.wait_with_output().unwrap());
+    assert_eq!(site.run("consume s t --group g"), "");
+}
+
+#[test]
+fn a_member_does_not_wait_for_the_later_bytes_of_another_writer() {
+    let site = Site::start(1);
+    site.produce("s t --create", "ours\n");
+    let (mut pipe, mut other) = std::io::pipe().unwrap();
+    let mut command = site.command("consume s t --group g --timeout 1m");
+    let mut member = command.stdout(other.try_clone().unwrap()).spawn().unwrap();
+    wait_until_it_holds(&pipe, 5);
+    // The pipe is never empty from here on.
+    other.write_all(b"theirs\n").unwrap();
+    let mut is_turn_to_read = true;
+    let status = wait_until("the member's end", LIMIT, || {
+        if is_turn_to_read {
+            pipe.read_exact(&mut [0; 5]).unwrap();
+        } else {
+            other.write_all(b"more\n").unwrap();
+        }
+        is_turn_to_read = !is_turn_to_read;
+        member.try_wait().unwrap().ok_or(String::new())
+    });
+    assert!(status.success());
+    assert_eq!(site.run("consume s t --group g"), "");
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_member_waits_only_briefly_for_a_reader_that_lives() {
+fn a_member_waits_for_a_late_reader_and_stores_nothing_unread_when_it_is_stopped() {
     let site = Site::start(1);
-    site.produce("s t --create", numbers(0..100));
-    let began = Instant::now();
-    // The wait must not make the second miss its timeout.
-    let groups = ["g", "h --timeout 5s", "i --follow"];
-    let mut members = groups.map(|group| spawn(&site, &format!("consume s t --group {group}")));
-    wait_until_it_holds(members[2].stdout.as_ref().unwrap(), numbers(0..100).len());
-    signal(&members[2], Signal::TERM);
-    members[0].wait().unwrap();
-    assert!(began.elapsed() >= Duration::from_secs(5));
-    for (mut member, group) in members.into_iter().zip(["g", "h", "i"]) {
-        member.wait().unwrap();
-        assert_eq!(printed(member.wait_with_output().unwrap()), numbers(0..100));
-        assert_eq!(site.run(&format!("consume s t --group {group}")), "");
-    }
+    let lines = numbers(0..100);
+    site.produce("s t --create", &lines);
+    let case = |is_socket: bool| {
+        let start = |flags: &str| {
+            let (member, output) = member_behind(&site, is_socket, &format!("{is_socket}-{flags}"));
+            wait_until_it_holds(&output, lines.len());
+            (member, output)
+        };
+        let left = |group: &str| site.run(&format!("consume s t --group {is_socket}-{group}"));
+        let (mut late, output) = start("late");
+        let (timed, _open) = start("timed --timeout 10s");
+        let (stopped, _open) = start("stopped --follow");
+        signal(&stopped, Signal::TERM);
+
+        let mut told = BufReader::new(late.stderr.take().unwrap()).lines();
+        assert!(told.next().unwrap().unwrap().contains("waiting until"));
+        assert_eq!(std::io::read_to_string(output).unwrap(), lines);
+        assert!(late.wait().unwrap().success());
+        assert_eq!(left("late"), "");
+        for (member, code, group) in [(stopped, 0, "stopped"), (timed, 1, "timed")] {
+            assert_fails(member.wait_with_output().unwrap(), code, "output is unread");
+            assert_eq!(left(group), lines, "{group}");
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| case(true));
+        case(false);
+    });
 }

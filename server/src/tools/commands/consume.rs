@@ -1,12 +1,13 @@
 //! `biplane consume`: prints messages, each partition in order.
 //!
 //! Without `--group` it stores nothing. With it, an offset is stored only after its message was
-//! written out, and read if the output is a pipe. So an interruption repeats messages and skips
-//! none.
+//! written out, and read if the output is a pipe or a socket. So an interruption repeats messages
+//! and skips none.
 
 mod backlog;
 mod member;
 mod output;
+mod read_progress;
 mod reader;
 mod rendering;
 mod span;
@@ -209,5 +210,5 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
             None => attempts = Attempts::default(),
         }
     }
-    member.finish(&output, &mut reader)
+    member.finish(&mut output, &mut reader, is_stopped)
 }

@@ -20,7 +20,7 @@ pub(crate) use process::{
     runnable_threads, unread_in_pipe,
 };
 pub(crate) use sockets::{
-    HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets,
+    HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets, unread_in_socket,
 };
 
 /// A clock that cannot be set, and that runs on while the machine is suspended.

@@ -126,6 +126,11 @@ pub(crate) fn unread_in_pipe(_pipe: &File) -> u64 {
     0
 }
 
+/// Unknown, so all that is written counts as read.
+pub(crate) fn unread_in_socket(_socket: &File) -> Option<u64> {
+    Some(0)
+}
+
 pub(crate) fn dirty_bytes() -> Option<u64> {
     None
 }

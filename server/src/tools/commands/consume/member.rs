@@ -7,22 +7,22 @@ use super::backlog::Backlog;
 use super::output::{Output, Written};
 use super::reader::{Reader, Stored};
 use crate::tools::connect::Outcome;
-use crate::tools::deadline;
+use crate::tools::{deadline, words};
 
 /// How often a member whose output is slow stores its offsets and shows that it is alive.
 const KEEP_ALIVE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a member that is stopped tries to finish the message that it has begun to write.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);
-/// How long a member that ends waits for its pipe to be read.
+/// How long a member waits after a signal for its output to be read.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 /// No event tells the writer of a pipe that it is empty, so the member asks this often.
 const DRAIN_PERIOD: Duration = Duration::from_millis(2);
-/// The part of `--timeout` that is kept for storing the offsets and leaving the group.
-const LEAVE_TIME: Duration = Duration::from_secs(1);
+/// How long the reader may take nothing before a member that is done says what it waits for.
+const NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Member {
-    /// When it noticed a signal or the timeout while it was writing.
+    /// When it noticed a signal or the timeout.
     stopped: Option<Instant>,
 }
 
@@ -50,7 +50,7 @@ impl Member {
             reader.on_delivered(backlog.take_delivered());
             if is_stopped() {
                 *count -= backlog.drop_unstarted();
-                if self.stopped.get_or_insert_with(Instant::now).elapsed() >= FINISH_LIMIT {
+                if self.time_stopped() >= FINISH_LIMIT {
                     break;
                 }
             }
@@ -66,35 +66,51 @@ impl Member {
         Ok(Written::Taken)
     }
 
-    /// Stores the last offsets. What is still in the pipe counts as read only if the reader keeps
-    /// the pipe open throughout the wait: it may be one that reads after this process has ended.
-    pub(super) fn finish(&self, output: &Output, reader: &mut Reader<'_>) -> Outcome<()> {
-        let limit = self.drain_limit();
+    /// Waits until the output is read, its reader has gone, or the command is stopped. Then it
+    /// stores the offsets of what is read.
+    pub(super) fn finish(
+        &mut self,
+        output: &mut Output,
+        reader: &mut Reader<'_>,
+        is_stopped: impl Fn() -> bool,
+    ) -> Outcome<()> {
         let mut kept_alive_at = Instant::now();
-        let length = loop {
-            if output.length_read() == output.length() || output.is_closed(DRAIN_PERIOD) {
-                break output.length_read();
-            } else if Instant::now() >= limit {
-                break output.length();
+        let mut read = output.length_read();
+        // `None` once the notice is printed.
+        let mut read_at = Some(Instant::now());
+        while read < output.length() && !output.is_closed(DRAIN_PERIOD) {
+            // The grace period of a timeout must also suffice for leaving the group.
+            let limit = if deadline::has_passed() {
+                FINISH_LIMIT
+            } else {
+                DRAIN_LIMIT
+            };
+            if is_stopped() && self.time_stopped() >= limit {
+                words::complain("some output is unread, so the group gets those messages again");
+                break;
             }
             tend(&mut kept_alive_at, output, reader)?;
-        };
-        reader.store(length).map(drop)
+            if std::mem::replace(&mut read, output.length_read()) < read {
+                read_at = read_at.map(|_| Instant::now());
+            } else if !is_stopped() && read_at.take_if(|at| at.elapsed() >= NOTICE_DELAY).is_some()
+            {
+                words::complain("waiting until the output is read, to store its offsets");
+            }
+        }
+        reader.store(output.length_read()).map(drop)
     }
 
-    /// The wait must neither make a finished command miss its `--timeout`, nor use up the grace
-    /// period of one that has missed it.
-    fn drain_limit(&self) -> Instant {
-        let limit = self.stopped.unwrap_or_else(Instant::now) + DRAIN_LIMIT;
-        match deadline::instant() {
-            Some(at) if deadline::has_passed() => limit.min(at + FINISH_LIMIT),
-            Some(at) => limit.min(at.checked_sub(LEAVE_TIME).unwrap_or(at)),
-            None => limit,
-        }
+    /// The time since the first call, which follows a signal or the timeout.
+    fn time_stopped(&mut self) -> Duration {
+        self.stopped.get_or_insert_with(Instant::now).elapsed()
     }
 }
 
-fn tend(kept_alive_at: &mut Instant, output: &Output, reader: &mut Reader<'_>) -> Outcome<Stored> {
+fn tend(
+    kept_alive_at: &mut Instant,
+    output: &mut Output,
+    reader: &mut Reader<'_>,
+) -> Outcome<Stored> {
     if kept_alive_at.elapsed() < KEEP_ALIVE_PERIOD {
         return Ok(Stored::All);
     }

@@ -4,15 +4,14 @@
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileTypeExt as _;
 use std::time::Duration;
 
 use biplane_wire::MessageFrame;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::backlog::Backlog;
+use super::read_progress::ReadProgress;
 use super::rendering::Rendering;
-use crate::driver::os::platform;
 use crate::tools::connect::Outcome;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
@@ -37,7 +36,7 @@ pub(super) struct Delivery<'a> {
 #[derive(PartialEq)]
 pub(super) enum Written {
     Taken,
-    /// The reader of the pipe has gone.
+    /// The reader of the pipe or socket has gone.
     Unread,
 }
 
@@ -47,7 +46,7 @@ pub(super) struct Output {
     is_terminal: bool,
     /// Whether the output is not a regular file, so that a write may wait for the reader.
     output_can_block: bool,
-    is_pipe: bool,
+    read_progress: ReadProgress,
     /// The bytes that [`Self::write_some`] has written.
     length: u64,
     /// The first failure since the last flush.
@@ -66,7 +65,7 @@ impl Output {
         Ok(Self {
             is_terminal: file.is_terminal(),
             output_can_block: !kind.is_some_and(|kind| kind.is_file()),
-            is_pipe: kind.is_some_and(|kind| kind.is_fifo()),
+            read_progress: ReadProgress::new(kind),
             length: 0,
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
             format,
@@ -91,29 +90,22 @@ impl Output {
     }
 
     pub(super) fn write_some(&mut self, backlog: &mut Backlog<'_>) -> Outcome<Written> {
-        written(backlog.write_some(
-            self.writer.get_ref(),
-            self.output_can_block,
-            &mut self.length,
-        ))
+        let file = self.writer.get_ref();
+        let result = backlog.write_some(file, self.output_can_block, &mut self.length);
+        written(result.inspect_err(|_| self.read_progress.on_failed_write()))
     }
 
     pub(super) fn length(&self) -> u64 {
         self.length
     }
 
-    /// [`Self::length`] without the bytes that are still in the pipe. If the pipe has other
-    /// writers, their bytes make it too small, never too large.
-    pub(super) fn length_read(&self) -> u64 {
-        if self.is_pipe {
-            let unread = platform::unread_in_pipe(self.writer.get_ref());
-            self.length.saturating_sub(unread)
-        } else {
-            self.length
-        }
+    /// [`Self::length`] without the bytes that may still wait in a pipe or socket.
+    pub(super) fn length_read(&mut self) -> u64 {
+        self.read_progress
+            .measure(self.writer.get_ref(), self.length)
     }
 
-    /// Whether the reader closes the pipe within `wait`. This needs no write, so that `consume
+    /// Whether the reader closes its end within `wait`. This needs no write, so that `consume
     /// --follow | head -1` ends on a quiet topic too.
     pub(super) fn is_closed(&self, wait: Duration) -> bool {
         let mut asked = [PollFd::new(self.writer.get_ref(), PollFlags::empty())];
@@ -130,9 +122,10 @@ impl Output {
 }
 
 fn written(result: io::Result<()>) -> Outcome<Written> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset};
     match result {
         Ok(()) => Ok(Written::Taken),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Written::Unread),
+        Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => Ok(Written::Unread),
         Err(error) => Err(unwritable(error).into()),
     }
 }

@@ -1,5 +1,5 @@
-//! The messages that a member has written out, until it stores their offsets. Into a pipe, that is
-//! once the reader has taken them.
+//! The messages that a member has written out, until it stores their offsets. Into a pipe or a
+//! socket, that is once the reader has taken them.
 
 use std::collections::{BTreeMap, VecDeque};
 
