@@ -134,7 +134,7 @@ fn the_nodes_allow_a_seek_only_to_a_manager_and_without_members() {
     wait_for_members(&site, 1);
     assert_fails(seek(&manager), 1, "has members");
     assert_eq!(seek_over_http(&site, manager.trim()), 409);
-    kill_process(Pid::from_child(&member), Signal::INT).unwrap();
+    kill_process(Pid::from_child(&member), Signal::TERM).unwrap();
     assert_eq!(printed(member.wait_with_output().unwrap()), "");
 
     // It has left at once, and nothing has moved the group so far.

@@ -2,15 +2,15 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::site::{Site, assert_fails, printed};
+use super::site::{Site, assert_fails, isolate, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::wait_until;
+use crate::support::{server, wait_until};
 
 fn spawn(site: &Site, words: &str) -> Child {
     site.command(words)
@@ -60,6 +60,30 @@ fn a_member_leaves_at_its_timeout_and_the_next_gets_what_was_not_read() {
     assert_eq!(member.wait().unwrap().code(), Some(1));
     let shown = site.run("consume s t --group g");
     assert!(shown == lines, "{} lines", shown.lines().count());
+}
+
+#[test]
+fn a_follower_keeps_an_inherited_ignore_of_sigint() {
+    let site = Site::start(1);
+    site.produce("s t --create", "first\n");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "trap '' INT; exec \"$0\" consume s t --follow"]);
+    let mut follower = isolate(&mut shell, &site.cluster.folder().join("home"))
+        .arg(server::program_under_test())
+        .env("BIPLANE_ADDRESS", &site.address)
+        .env("BIPLANE_TOKEN", site.token())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    // A follower that is stopped may still print one reply.
+    for (line, next) in [("first", "second"), ("second", "third"), ("third", "last")] {
+        assert_eq!(lines.next().unwrap().unwrap(), line);
+        kill_process(Pid::from_child(&follower), Signal::INT).unwrap();
+        site.produce("s t", next);
+    }
+    kill_process(Pid::from_child(&follower), Signal::TERM).unwrap();
+    assert!(follower.wait().unwrap().success());
 }
 
 #[test]

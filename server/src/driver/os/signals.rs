@@ -9,6 +9,8 @@ use std::thread;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
+const STOP_SIGNALS: [i32; 3] = [SIGINT, SIGTERM, SIGHUP];
+
 /// Calls `stop` at SIGINT, SIGTERM and SIGHUP. The second one ends the process at once: an
 /// operator who asks twice does not want to wait for a drain. A SIGHUP that the process has
 /// inherited as ignored, as under `nohup`, stays ignored.
@@ -16,12 +18,18 @@ use signal_hook::iterator::Signals;
 /// # Errors
 /// What the operating system said when it refused the handler.
 pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
-    listen(stop, false)
+    listen(stop, &[SIGHUP], false)
 }
 
-/// The same, but SIGHUP reloads the certificates and the log level, also under `nohup`.
+/// The same, but every signal that the process has inherited as ignored stays so. A shell has its
+/// background jobs ignore SIGINT.
+pub(crate) fn on_stop_unless_ignored(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+    listen(stop, &STOP_SIGNALS, false)
+}
+
+/// Like [`on_stop`], but SIGHUP reloads the certificates and the log level, also under `nohup`.
 pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
-    listen(stop, true)
+    listen(stop, &[], true)
 }
 
 /// Puts off the first SIGINT or SIGTERM, so that a command can say how far it came. SIGHUP is left
@@ -54,10 +62,16 @@ impl Interruption {
     }
 }
 
-fn listen(mut stop: impl FnMut() + Send + 'static, reloads: bool) -> io::Result<()> {
+fn listen(
+    mut stop: impl FnMut() + Send + 'static,
+    ignorable: &[i32],
+    reloads: bool,
+) -> io::Result<()> {
     // A handler would also end the ignore for child processes, such as the nodes of `dev`.
-    let hangup = (reloads || !super::platform::ignores_signal(SIGHUP)).then_some(SIGHUP);
-    let mut signals = Signals::new([SIGINT, SIGTERM, SIGXFSZ].into_iter().chain(hangup))?;
+    let is_heeded =
+        |signal: &i32| !(ignorable.contains(signal) && super::platform::ignores_signal(*signal));
+    let heeded = STOP_SIGNALS.into_iter().filter(is_heeded);
+    let mut signals = Signals::new(heeded.chain([SIGXFSZ]))?;
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
