@@ -24,6 +24,7 @@ mod nginx;
 mod numeric_names;
 mod operator_json;
 mod origins;
+mod outages;
 mod passwords;
 mod pipes;
 mod profiles;

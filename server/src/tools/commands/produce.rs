@@ -1,4 +1,5 @@
-//! `biplane produce`: lines become messages, each stored once and in order.
+//! `biplane produce`: lines become messages, in order. Each is stored once, unless a notice names
+//! it.
 //!
 //! One thread reads and builds batches while another sends the ones before. Neither runs ahead, so
 //! the memory does not depend on the size of the input.
@@ -7,6 +8,7 @@ mod compression;
 mod encoding;
 mod ignored_fields;
 mod input;
+mod outage;
 mod record;
 mod sender;
 pub(super) mod stop;
@@ -22,7 +24,8 @@ use clap::Args;
 use serde_json::json;
 
 use self::input::{Batcher, Chunk, Framing, Input, Spread};
-use self::sender::Sender;
+use self::outage::Pause;
+use self::sender::{Lines, Sender};
 use self::stop::{CHECK_PERIOD, STOPPED, Stop};
 use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::{Common, topic, values};
@@ -165,6 +168,8 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     // Without a grace period, a signal would end the process with the first lines unsent.
     progress.ask_for_grace();
     let stop = Stop::listen()?;
+    let pause = Pause::default();
+    let has_only_copy = !input.is_file();
     let batcher = Batcher {
         framing: if args.raw {
             Framing::Whole
@@ -181,12 +186,12 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         message_max: args.max_size as usize,
         linger: Duration::from_micros(args.linger),
         stop: stop.clone(),
+        pause: pause.clone(),
     };
     let (built, chunks) = mpsc::sync_channel(0);
     // The thread is not joined: after a failure it may wait for input that never comes.
     std::thread::spawn(move || batcher.run(input, &built));
-    let ends_retries = || stop.ends_retries();
-    let mut sender = Sender::new(session, spread, &ends_retries)?;
+    let mut sender = Sender::new(session, spread, &stop, pause, has_only_copy)?;
     let mut reviewed = Instant::now();
     let outcome = loop {
         if reviewed.elapsed() >= REVIEW_PERIOD && !stop.has_come() {
@@ -207,7 +212,11 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
             Ok(Err(error)) => break Err(error),
             Err(_) => break Err("the input could not be read to its end".into()),
         };
-        if let Err(error) = sender.send(&mut chunk.batches) {
+        let lines = Lines {
+            first: progress.line + 1,
+            last: chunk.last_line,
+        };
+        if let Err(error) = sender.send(&mut chunk.batches, lines) {
             let error = explain(error);
             break Err(if sender.may_have_stored() {
                 format!("{error}. Lines up to {} may be stored", chunk.last_line).into()

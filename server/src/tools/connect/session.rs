@@ -44,6 +44,10 @@ pub(in crate::tools) struct Session<'a> {
 /// The retry state of one operation.
 pub(in crate::tools) struct Attempts {
     began: Instant,
+    /// How long they go on; `None` for as long as a retry can help.
+    timeout: Option<Duration>,
+    /// Since when every answer has said that the topic is missing.
+    missing_since: Option<Instant>,
     pause: Duration,
 }
 
@@ -51,12 +55,22 @@ impl Default for Attempts {
     fn default() -> Self {
         Self {
             began: Instant::now(),
+            timeout: Some(PROGRESS_TIMEOUT),
+            missing_since: None,
             pause: PAUSE_MIN,
         }
     }
 }
 
 impl Attempts {
+    /// For an operation whose data would be lost if it gave up.
+    pub(in crate::tools) fn unlimited() -> Self {
+        Self {
+            timeout: None,
+            ..Self::default()
+        }
+    }
+
     /// Extends the timeout by time that was spent on other work.
     pub(in crate::tools) fn extend(&mut self, time: Duration) {
         self.began += time;
@@ -193,9 +207,12 @@ impl<'a> Session<'a> {
         error: Error,
         attempts: &mut Attempts,
     ) -> Outcome<()> {
+        let missing_since = attempts.missing_since.take();
         if error.is_missing_topic() && !self.incarnations.is_empty() {
+            let since = missing_since.unwrap_or_else(Instant::now);
+            attempts.missing_since = Some(since);
             match self.follow() {
-                Ok(false) if attempts.began.elapsed() >= RECREATE_TIMEOUT => return Err(error),
+                Ok(false) if since.elapsed() >= RECREATE_TIMEOUT => return Err(error),
                 Err(error) if !error.is_transient() => return Err(error),
                 _ => {}
             }
@@ -211,13 +228,15 @@ impl<'a> Session<'a> {
         if is_frozen {
             frozen::announce();
         }
-        if attempts.began.elapsed() >= PROGRESS_TIMEOUT {
+        if let Some(timeout) = attempts.timeout
+            && attempts.began.elapsed() >= timeout
+        {
             let cause = if is_frozen {
                 frozen::NOTICE.to_owned()
             } else {
                 format!("{error}; see `biplane status`")
             };
-            return Err(format!("no progress for {PROGRESS_TIMEOUT:?}: {cause}").into());
+            return Err(format!("no progress for {timeout:?}: {cause}").into());
         }
         std::thread::sleep(attempts.pause);
         attempts.pause = PAUSE_MAX.min(2 * attempts.pause);

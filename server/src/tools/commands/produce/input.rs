@@ -17,6 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::compression::{self, HEAD_BYTES};
 use super::encoding::{self, Warnings};
 use super::ignored_fields::IgnoredFields;
+use super::outage::Pause;
 use super::record::Record;
 use super::stop::{CHECK_PERIOD, STOPPED, Stop};
 use crate::driver::os::clock;
@@ -59,6 +60,12 @@ impl Input {
         })
     }
 
+    /// Whether its bytes stay where they are, so that another run can read them again.
+    pub(super) fn is_file(&self) -> bool {
+        let metadata = self.reader.get_ref().metadata();
+        metadata.is_ok_and(|metadata| metadata.is_file())
+    }
+
     /// Whether a read would return within `limit`.
     fn is_ready(&self, limit: impl FnOnce() -> Duration) -> bool {
         !self.reader.buffer().is_empty() || {
@@ -72,10 +79,9 @@ impl Input {
     fn cut_off(&mut self) {
         if self.left.is_none() {
             let file = self.reader.get_ref();
-            let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file());
             let waiting = rustix::io::ioctl_fionread(file).unwrap_or(0) as usize;
             let arrived = self.reader.buffer().len() + waiting;
-            self.left = Some(if is_file { 0 } else { arrived });
+            self.left = Some(if self.is_file() { 0 } else { arrived });
         }
     }
 
@@ -201,6 +207,7 @@ pub(super) struct Batcher {
     pub(super) message_max: usize,
     pub(super) linger: Duration,
     pub(super) stop: Stop,
+    pub(super) pause: Pause,
 }
 
 /// The batch that is being built for one partition.
@@ -305,7 +312,8 @@ impl Batcher {
         }
     }
 
-    /// Returns when a read will not block. Meanwhile it closes a chunk that has lingered.
+    /// Returns when a read will not block, and the sender has no outage. Meanwhile it closes a
+    /// chunk that has lingered.
     fn wait_for(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
         loop {
             if self.stop.has_come() {
@@ -318,7 +326,10 @@ impl Batcher {
                 0 => Duration::MAX,
                 _ => self.linger.saturating_sub(open.began.0.elapsed()),
             };
-            if input.is_ready(|| rest().min(CHECK_PERIOD)) {
+            let is_ready = input.is_ready(|| rest().min(CHECK_PERIOD));
+            if is_ready && self.pause.is_set() && input.left.is_none() {
+                std::thread::sleep(CHECK_PERIOD);
+            } else if is_ready {
                 return Ok(());
             } else if rest().is_zero() {
                 open.close()?;

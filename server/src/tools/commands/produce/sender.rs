@@ -2,61 +2,143 @@
 //! known is sent again, and the partition knows it by its sequence.
 
 use std::collections::HashMap;
+use std::fmt;
 
 use biplane_wire::v12::{self, Producer, status};
 use biplane_wire::{Codec as _, ErrorCode, Operation, Partitioning, SendMetadata};
 
 use super::input::{Batch, Spread};
+use super::outage::{Notices, Pause};
+use super::stop::Stop;
 use crate::tools::connect::{Attempts, Error, Outcome, Session, random};
+use crate::tools::words;
+
+/// The lines of the input that a chunk covers.
+#[derive(Clone, Copy)]
+pub(super) struct Lines {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+impl fmt::Display for Lines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self { first, last } if first == last => write!(f, "line {first}"),
+            Self { first, last } => write!(f, "lines {first} to {last}"),
+        }
+    }
+}
+
+/// The state of the retries of one chunk.
+struct Retries {
+    lines: Lines,
+    /// Those of the present batch.
+    attempts: Attempts,
+    notices: Notices,
+}
 
 pub(super) struct Sender<'a> {
     session: Session<'a>,
     spread: Spread,
-    ends_retries: &'a dyn Fn() -> bool,
+    stop: &'a Stop,
+    pause: Pause,
+    /// The input cannot be read again, so lines that the sender gives up are lost.
+    has_only_copy: bool,
     id: u64,
     /// The epoch and sequence of the next batch, by partition.
     next: HashMap<u32, Producer>,
     /// An attempt at the present batch may have been executed.
     is_uncertain: bool,
-    /// Batches of the present chunk that are acknowledged.
-    acknowledged: usize,
+    /// Some of the present chunk is acknowledged, or may be stored under an earlier epoch.
+    has_begun: bool,
 }
 
 impl<'a> Sender<'a> {
     pub(super) fn new(
         session: Session<'a>,
         spread: Spread,
-        ends_retries: &'a dyn Fn() -> bool,
+        stop: &'a Stop,
+        pause: Pause,
+        has_only_copy: bool,
     ) -> Outcome<Self> {
         Ok(Self {
             session,
             spread,
-            ends_retries,
+            stop,
+            pause,
+            has_only_copy,
             id: u64::from_le_bytes(random()?),
             next: HashMap::new(),
             is_uncertain: false,
-            acknowledged: 0,
+            has_begun: false,
         })
     }
 
     /// Returns once all are acknowledged.
-    pub(super) fn send(&mut self, batches: &mut [Batch]) -> Outcome<()> {
-        self.acknowledged = 0;
+    pub(super) fn send(&mut self, batches: &mut [Batch], lines: Lines) -> Outcome<()> {
+        self.has_begun = false;
+        let mut retries = Retries {
+            lines,
+            attempts: Attempts::default(),
+            notices: Notices::new(),
+        };
         for batch in batches {
-            while let Err(error) = self.send_one(batch) {
-                self.redirect(batch, error)?;
+            retries.attempts = if self.has_only_copy {
+                Attempts::unlimited()
+            } else {
+                Attempts::default()
+            };
+            while let Err(error) = self.send_one(batch, &mut retries) {
+                self.redirect(batch, error, &mut retries)?;
             }
-            self.acknowledged += 1;
+            self.has_begun = true;
+        }
+        self.pause.set(false);
+        retries.notices.on_acknowledged();
+        Ok(())
+    }
+
+    /// Prepares the next attempt after `error`, or returns the error if there is to be none.
+    fn recover(&mut self, error: Error, retries: &mut Retries) -> Outcome<()> {
+        if self.stop.ends_retries() {
+            return Err(error);
+        }
+        self.pause.set(true);
+        let cause = error.to_string();
+        self.session.recover(error, &mut retries.attempts)?;
+        if self.has_only_copy {
+            retries.notices.on_retry(retries.lines, &cause);
         }
         Ok(())
     }
 
+    /// Lets a batch be sent as a new one, although an earlier attempt may have been executed. Only
+    /// lines that would otherwise be lost are worth the duplicates.
+    fn forget_attempts(&mut self, reason: &str, lines: Lines) -> Outcome<()> {
+        if !self.is_uncertain {
+            return Ok(());
+        } else if !self.has_only_copy {
+            return Err(reason.into());
+        }
+        words::complain(format_args!(
+            "{reason}, so that is sent again: {lines} may be stored twice"
+        ));
+        self.is_uncertain = false;
+        self.has_begun = true;
+        Ok(())
+    }
+
     /// Finds another partition for a batch whose own was deleted, or gives `error` back.
-    fn redirect(&mut self, batch: &mut Batch, error: Error) -> Outcome<()> {
+    fn redirect(&mut self, batch: &mut Batch, error: Error, retries: &mut Retries) -> Outcome<()> {
         if error.code() != Some(ErrorCode::PartitionNotFound) {
             return Err(error);
         }
-        let partitions = self.session.with_retries(Session::partitions)?;
+        let partitions = loop {
+            match self.session.partitions() {
+                Ok(count) => break count,
+                Err(error) => self.recover(error, retries)?,
+            }
+        };
         let successor = self.spread.successor(batch.partition, partitions);
         batch.partition = successor
             .filter(|_| batch.partition >= partitions)
@@ -78,37 +160,33 @@ impl<'a> Sender<'a> {
 
     /// After a failure: whether the cluster may have stored part of the current chunk.
     pub(super) fn may_have_stored(&self) -> bool {
-        self.is_uncertain || self.acknowledged > 0
+        self.is_uncertain || self.has_begun
     }
 
-    fn send_one(&mut self, batch: &mut Batch) -> Outcome<()> {
+    fn send_one(&mut self, batch: &mut Batch, retries: &mut Retries) -> Outcome<()> {
         let malformed = |error: biplane_wire::BatchError| Error::Other(error.to_string());
         let first = Producer::new(self.id, 0, 0);
         let mut producer = self.next.get(&batch.partition).copied().unwrap_or(first);
         producer.put(&mut batch.bytes).map_err(malformed)?;
-        let mut attempts = Attempts::default();
         loop {
             match self.attempt(batch) {
                 Ok(()) => break,
-                // A partition executes nothing in the epoch in which it first meets a producer.
-                Err(Error::Status(status::PRODUCER_UNKNOWN))
-                    if !self.is_uncertain || producer == first =>
-                {
-                    self.is_uncertain = false;
+                Err(Error::Status(status::PRODUCER_UNKNOWN)) => {
+                    // A partition executes nothing in the epoch in which it first meets a producer.
+                    self.is_uncertain &= producer != first;
+                    let reason = "no node remembers whether it stored the last batch";
+                    self.forget_attempts(reason, retries.lines)?;
                     producer = Producer::new(self.id, producer.epoch + 1, 0);
                     Producer::take(&mut batch.bytes).map_err(malformed)?;
                     producer.put(&mut batch.bytes).map_err(malformed)?;
                 }
-                Err(Error::Status(status::PRODUCER_UNKNOWN)) => {
-                    return Err("no node remembers whether it stored the last batch".into());
-                }
-                // The topic was purged, or created again.
-                Err(Error::Status(status::HISTORY_UNAVAILABLE)) if !self.is_uncertain => {
+                Err(Error::Status(status::HISTORY_UNAVAILABLE)) => {
+                    let reason = "the topic was purged or created again during the last batch";
+                    self.forget_attempts(reason, retries.lines)?;
                     let again = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
-                    self.session.recover(again, &mut attempts)?;
+                    self.recover(again, retries)?;
                 }
-                Err(error) if (self.ends_retries)() => return Err(error),
-                Err(error) => self.session.recover(error, &mut attempts)?,
+                Err(error) => self.recover(error, retries)?,
             }
         }
         self.is_uncertain = false;
