@@ -67,8 +67,10 @@ async fn consumers_resume_where_a_seek_put_them() {
     site.produce("s t", numbers(6..10));
     assert_eq!(site.run("consume s t --group g --count 3"), numbers(0..3));
     let group = site.json("group describe s t g");
-    let standing =
-        json!({ "partition": 0, "next_offset": 3, "end_offset": 10, "lag": 7, "member": null });
+    let standing = json!({
+        "partition": 0, "next_offset": 3, "end_offset": 10, "lag": 7, "passed_over": 0,
+        "member": null,
+    });
     assert!(
         group["members"] == 0 && group["partitions"] == json!([standing]),
         "{group}"

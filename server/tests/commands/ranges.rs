@@ -36,6 +36,8 @@ fn last_counts_back_across_the_gap_of_a_crash() {
         .as_u64()
         .unwrap();
     assert!(newest > 1000, "the crash has left no gap");
+    let across = site.output("consume s t --from 1000");
+    assert!(across.stderr.is_empty(), "a gap is no deletion: {across:?}");
     for until in [newest, newest - 2, 1000] {
         let all = site.run(&format!("consume s t --until {until}"));
         let last = site.run(&format!("consume s t --last 5 --until {until}"));

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::site::{Site, assert_fails, numbers};
+use super::site::{Site, assert_fails, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::wait_until;
@@ -89,6 +89,56 @@ fn strict_retention_asks_first_deletes_unread_messages_and_says_so() {
         site.run("consume s t --group g --count 10"),
         numbers(100..110)
     );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_commands_count_the_offsets_that_they_pass_over() {
+    let mut site = start(1, "--partitions 1");
+    site.run("topic alter s t --retention-mode strict --yes");
+    wait_until_skipped(&mut site, 90.0);
+    site.run("topic alter s t --retention forever");
+    let check = |flags: &str, notice: &str, lines: &str| {
+        let output = site.output(&format!("consume s {flags}"));
+        let told = String::from_utf8(output.stderr.clone()).unwrap();
+        assert_eq!(
+            told.lines().count(),
+            usize::from(!notice.is_empty()),
+            "{told}"
+        );
+        assert!(told.contains(notice), "{flags}: {told}");
+        assert_eq!(printed(output), lines, "{flags}");
+    };
+    // First the partition is empty, and then it has later messages.
+    for lines in [String::new(), numbers(100..110)] {
+        site.produce("s t", &lines);
+        check(
+            "t --from 40",
+            "passed over 60 offsets in partition 0",
+            &lines,
+        );
+        check("t --from 40 --until 50", "deleted offsets 40 to 49", "");
+        for flags in [
+            "t --from 100",
+            "t --from start",
+            "t --last 50",
+            "t --group new",
+        ] {
+            check(flags, "", &lines);
+        }
+        let group = site.json("group describe s t g");
+        assert_eq!(group["passed_over"], 90, "{group}");
+        assert_eq!(group["partitions"][0]["passed_over"], 90, "{group}");
+        assert!(
+            site.run("group describe s t g")
+                .contains("90 offsets, deleted")
+        );
+        check("t --group g", "passed over 90 offsets", &lines);
+    }
+    check("t --group g", "", "");
+    assert!(!site.run("group describe s t g").contains("passed"));
+    assert_eq!(site.json("group describe s kept g")["passed_over"], 0);
+    check("kept --group g", "", &numbers(10..100));
 }
 
 #[test]

@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -117,6 +118,9 @@ pub(crate) struct PartitionLag {
     pub(crate) external_offset: Option<u64>,
     pub(crate) current_offset: u64,
     pub(crate) lag: u64,
+    /// The number of offsets after the stored one that were deleted before they were read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) passed_over: Option<NonZeroU64>,
     pub(crate) held_bytes: u64,
 }
 
@@ -481,8 +485,9 @@ impl<'a> Planes<'a> {
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
                 // An external offset itself names the next message, as in Kafka.
                 let next = key.holds_from(offset).unwrap_or(offset);
+                let after = messages_between(next, stats.current_offset, &gaps);
                 let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
-                    lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
+                    lag: after.min(whole.lag),
                     held_bytes: pinned_bytes
                         .get(&(group, key.owner()))
                         .copied()
@@ -490,7 +495,10 @@ impl<'a> Planes<'a> {
                     ..whole
                 });
                 match key.meaning() {
-                    Meaning::LastRead => row.stored_offset = Some(offset),
+                    Meaning::LastRead => {
+                        row.stored_offset = Some(offset);
+                        row.passed_over = NonZeroU64::new(after.saturating_sub(whole.lag));
+                    }
                     Meaning::External => row.external_offset = Some(offset),
                     _ => {}
                 }

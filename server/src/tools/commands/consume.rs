@@ -5,6 +5,7 @@
 //! and skips none.
 
 mod backlog;
+mod deleted;
 mod member;
 mod output;
 mod read_progress;

@@ -79,6 +79,8 @@ struct Group {
     id: u64,
     members: u64,
     lag: u64,
+    /// The sum over the partitions.
+    passed_over: u64,
     /// `None` from an older node.
     stalled_seconds: Option<u64>,
     partitions: Vec<PartitionProgress>,
@@ -109,6 +111,8 @@ struct PartitionProgress {
     /// The offset behind the last message.
     end_offset: u64,
     lag: u64,
+    /// The offsets from `next_offset` on that were deleted before the group read them.
+    passed_over: u64,
     member: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     external_offset: Option<u64>,
@@ -230,6 +234,7 @@ impl GroupAddress {
                     number(&it["current_offset"]) + 1
                 },
                 lag: number(&it["lag"]),
+                passed_over: number(&it["passed_over"]),
                 external_offset: it["external_offset"].as_u64(),
                 member: items(&record["members"])
                     .find(owns)
@@ -246,6 +251,7 @@ impl GroupAddress {
             id: number(&row["id"]),
             members: number(&record["members_count"]),
             lag: number(&row["lag"]),
+            passed_over: partitions.iter().map(|it| it.passed_over).sum(),
             stalled_seconds: row["stalled_seconds"].as_u64(),
             partitions,
             topic_record,
@@ -276,6 +282,12 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
             head.push(vec!["stalled".to_owned(), format!("{seconds} s")]);
         }
         let mut keys = vec!["partition", "next_offset", "end_offset", "lag", "member"];
+        if group.passed_over > 0 {
+            let offsets = words::counted(group.passed_over, "offset");
+            let text = format!("{offsets}, deleted before the group read them");
+            head.push(vec!["passed over".to_owned(), text]);
+            keys.push("passed_over");
+        }
         keys.extend(group.has_external_offsets().then_some("external_offset"));
         let mut parts = vec![columns(&head), table(&keys, &rows(&group.partitions))];
         if !clients.is_empty() {

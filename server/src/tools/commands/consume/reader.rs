@@ -16,6 +16,7 @@ use biplane_wire::{
 };
 
 use super::ConsumeArgs;
+use super::deleted::Expected;
 use super::output::Delivery;
 use super::span::{self, Span};
 use super::unstored::{Delivered, Unstored};
@@ -46,10 +47,18 @@ const NOT_OWNED: ErrorCode = ErrorCode::ConsumerGroupPartitionNotOwned;
 struct Cursor {
     /// The next offset to read; `None` means after the group's stored offset.
     next: Option<u64>,
+    expected: Expected,
     /// The offset behind the last message that is wanted.
     end: u64,
     /// The partition's incarnation. The offsets are valid only within it.
     incarnation: u64,
+}
+
+impl Cursor {
+    fn move_to(&mut self, next: Option<u64>) {
+        self.next = next;
+        self.expected = next.map_or(Expected::AfterStored, Expected::Offset);
+    }
 }
 
 /// The partitions that one request asks of their primary.
@@ -123,7 +132,7 @@ impl<'a> Reader<'a> {
         {
             let (span, cursor) = reader.session.with_retries(|session| {
                 let span = Span::find(session, partition, from, args.until)?;
-                Ok((span, begin(session, args, span)?))
+                Ok((span, begin(session, args, span, from)?))
             })?;
             spans.push(span);
             reader.cursors.insert(partition, cursor);
@@ -176,8 +185,10 @@ impl<'a> Reader<'a> {
             if let Entry::Vacant(entry) = self.cursors.entry(partition) {
                 let session = &mut self.session;
                 let span = Span::find(session, partition, Position::Start, self.args.until)?;
-                let mut cursor = begin(session, self.args, span)?;
-                cursor.next = cursor.next.filter(|_| self.group.is_none());
+                let mut cursor = begin(session, self.args, span, Position::Start)?;
+                if self.group.is_some() {
+                    cursor.move_to(None);
+                }
                 entry.insert(cursor);
                 // Another member may have stored later offsets meanwhile.
                 self.unstored.forget(partition);
@@ -287,13 +298,28 @@ impl<'a> Reader<'a> {
             Position::Time(micros) => micros,
             _ => 0,
         };
+        let consumer = self.consumer();
         for (entry, records) in &fetched.entries {
             let partition = entry.partition;
             let Some(cursor) = self.cursors.get_mut(&partition) else {
                 continue;
             };
-            if entry.status != 0 {
-                let refusal = self.refusal(partition, Error::Status(entry.status));
+            let reached = match first_offset(records) {
+                // `current_offset` is 0 in a partition that never had a message, too.
+                None if is_empty && entry.current_offset > 0 => Some(entry.current_offset + 1),
+                first => first,
+            };
+            let checked = match reached {
+                _ if entry.status != 0 => Err(Error::Status(entry.status)),
+                Some(reached) => {
+                    let reached = reached.min(cursor.end);
+                    let session = &mut self.session;
+                    cursor.expected.check(session, consumer, partition, reached)
+                }
+                None => Ok(()),
+            };
+            if let Err(error) = checked {
+                let refusal = self.refusal(partition, error);
                 page.trouble = page.trouble.take().or(Some(refusal));
                 continue;
             }
@@ -317,7 +343,7 @@ impl<'a> Reader<'a> {
                 }
             }
             if entry.messages_count > 0 {
-                cursor.next = Some(entry.next_offset);
+                cursor.move_to(Some(entry.next_offset));
                 self.turn = partition + 1;
                 self.is_busy = true;
             } else if is_empty && !self.args.follow {
@@ -411,7 +437,7 @@ impl<'a> Reader<'a> {
     /// are dropped.
     pub(super) fn return_to_delivered(&mut self) {
         for (partition, cursor) in &mut self.cursors {
-            cursor.next = self.unstored.last_offset(*partition).map(|last| last + 1);
+            cursor.move_to(self.unstored.last_offset(*partition).map(|last| last + 1));
         }
     }
 
@@ -456,9 +482,25 @@ pub(super) fn poll<'a>(
     }
 }
 
-fn begin(session: &mut Session<'_>, args: &ConsumeArgs, span: Span) -> Outcome<Cursor> {
+fn first_offset(records: &[u8]) -> Option<u64> {
+    let batch = Batches::new(records, Verify::Layout).next()?.ok()?;
+    let frame = batch.frames().next()?;
+    Some(batch.offset_of(&frame))
+}
+
+/// `span` begins at `from`.
+fn begin(
+    session: &mut Session<'_>,
+    args: &ConsumeArgs,
+    span: Span,
+    from: Position,
+) -> Outcome<Cursor> {
     Ok(Cursor {
         next: Some(span.from),
+        expected: match from {
+            Position::Start | Position::BeforeEnd(_) => Expected::Oldest,
+            Position::End | Position::Offset(_) | Position::Time(_) => Expected::Offset(span.from),
+        },
         end: if args.follow { u64::MAX } else { span.until },
         incarnation: session.route(span.partition)?.1.incarnation,
     })

@@ -46,6 +46,11 @@ impl Span {
     }
 }
 
+/// The offset of the partition's oldest message, or its end if it has none.
+pub(super) fn oldest_offset(session: &mut Session<'_>, partition: u32) -> Outcome<u64> {
+    Probe::open(session, partition)?.first(strategy(PollingKind::Offset, 0), 1)
+}
+
 /// Refuses a `--from` after `--until`, where that is evident without asking the server.
 pub(super) fn check_order(from: Position, until: Option<Position>) -> Outcome<()> {
     match (from, until) {
