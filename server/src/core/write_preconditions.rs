@@ -6,6 +6,8 @@
 //! means no precondition, which is why the number of partitions is sent plus 1. A deletion of
 //! segments has its first offset in place of that number.
 
+pub(crate) mod ambiguity;
+
 use biplane_metadata_plane::Expected;
 use biplane_wire::Operation;
 use biplane_wire::v12::Context;

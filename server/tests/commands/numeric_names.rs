@@ -328,6 +328,59 @@ fn each_flag_reaches_its_own_topic() {
     assert_eq!(site.json("topic list")["topics"][0]["topic"], "2");
 }
 
+#[test]
+fn http_deletes_by_an_ambiguous_number_only_with_created_at() {
+    let site = crowded_site();
+    let call = |line: &str| site.call(0, site.token(), line, &Value::Null);
+    let offset = "consumer-offsets/#?partition_id=0&consumer_kind=consumer_group";
+    for path in [
+        "/users/#",
+        "/streams/#",
+        "/streams/#/purge",
+        "/streams/#/topics/t",
+        "/streams/s/topics/#",
+        "/streams/s/topics/#/purge",
+        "/streams/s/topics/#/partitions?partitions_count=1",
+        "/streams/s/topics/#/partitions/0?segments_count=1",
+        "/streams/s/topics/#/consumer-groups/g",
+        "/streams/s/topics/#/consumer-offsets/7?partition_id=0",
+        "/streams/s/topics/t/consumer-groups/#",
+        &format!("/streams/s/topics/t/{offset}"),
+    ] {
+        let refusal = call(&format!("DELETE {}", path.replace('#', AMBIGUOUS)));
+        assert_eq!(refusal.status, 409, "{path}: {}", refusal.text());
+        assert_eq!(refusal.json()["field"], "created_at", "{path}");
+    }
+    // This number is no name, and that one is no id.
+    assert_eq!(call("DELETE /streams/s/topics/1/purge").status, 204);
+    let missing = call(&format!("DELETE /streams/s/topics/{ONLY_NAME}"));
+    assert_eq!(missing.status, 404);
+
+    for path in ["/streams/s/topics/", "/streams/", "/users/"] {
+        let created_at = call(&format!("GET {path}1")).json()["created_at"].take();
+        let answer = call(&format!("DELETE {path}{AMBIGUOUS}?created_at={created_at}"));
+        assert_eq!(answer.status, 204, "{path}: {}", answer.text());
+        assert_eq!(call(&format!("GET {path}1")).status, 404, "{path}");
+        assert_eq!(call(&format!("GET {path}2")).status, 200, "{path}");
+    }
+}
+
+#[test]
+fn the_commands_delete_by_a_number_that_is_another_name_too() {
+    let site = site_with_two_topics(Deployment::new(Setup::new(1)));
+    create_groups(&site, "s", "1", &["1", "2"]);
+    for words in [
+        "group delete s 2 2",
+        "topic alter s 2 --partitions 2",
+        "topic alter s 2 --partitions 1",
+        "topic purge s 2",
+        "topic delete s 2",
+    ] {
+        site.run(&format!("{words} --by-name --yes"));
+    }
+    assert_eq!(site.json("topic list")["topics"][0]["topic"], "1");
+}
+
 fn send_as(site: &Site, token: &str, words: &str) -> Output {
     let mut command = site.command(&format!("produce {words}"));
     feed(

@@ -1,6 +1,7 @@
 //! The route handlers. Each parses its request, asks the core, and formats the reply.
 
 mod backup;
+mod deletions;
 mod messages;
 mod offsets;
 mod options;
@@ -76,6 +77,7 @@ impl Web {
             E::Send | E::DeferredPoll => {}
             _ => bulk::leave_loop_for(call.body.len()).await,
         }
+        self.refuse_ambiguous_deletion(endpoint, call).await?;
         let commit = |request| self.commit(call, caller, request);
         match endpoint {
             E::Status => self.status(caller).await,

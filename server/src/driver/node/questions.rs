@@ -147,6 +147,9 @@ impl Node {
                 }
                 let _ = answer.try_send(objection);
             }
+            Question::Ambiguity(path, answer) => {
+                let _ = answer.try_send(Ok(path.ambiguity(metadata.state())));
+            }
             Question::Contexts {
                 stream,
                 topic,

@@ -20,6 +20,7 @@ use crate::core::monitor::group_page::{GroupPage, GroupQuery};
 use crate::core::monitor::metadata_leader;
 use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{ConsumerRow, TopicRow, UsagePage, UsageQuery};
+use crate::core::write_preconditions::ambiguity::DeletionPath;
 use crate::core::{
     Account, Credential, Evictee, Export, Exported, Identified, Input, MemberRow, Steering,
 };
@@ -103,6 +104,11 @@ pub(crate) enum Question {
         Requester,
         Steering,
         Sender<Result<Option<&'static str>, ErrorCode>>,
+    ),
+    /// Which number in this path, of which kind of object, is both an id and another's name?
+    Ambiguity(
+        DeletionPath,
+        Sender<Result<Option<(&'static str, String)>, ErrorCode>>,
     ),
     /// The contexts of a topic's partitions, or of `only` one.
     Contexts {
