@@ -92,6 +92,19 @@ impl Numbers {
         }
     }
 
+    /// For a word that may be the name of an object that the command is to create. No lookup can
+    /// tell then what a number means.
+    pub(super) fn require_meaning(&self, kind: Kind, word: &str) -> Outcome<()> {
+        if word.parse::<u32>().is_err() || self.meaning(kind)?.is_some() {
+            return Ok(());
+        }
+        Err(format!(
+            "{word} may be the id or the name of a {kind}; add --by-id={kind} or \
+             --by-name={kind}. The name of a new {kind} needs a letter"
+        )
+        .into())
+    }
+
     /// A flag that names the kind overrules one without kinds.
     fn meaning(&self, kind: Kind) -> Outcome<Option<Meaning>> {
         let rank = |flag: Option<&[Kind]>| match flag {

@@ -247,6 +247,8 @@ fn every_command_refuses_an_ambiguous_number_and_takes_a_flag_for_each_meaning()
         let line = case.line.replace('#', ONLY_NAME);
         if case.deletes_or_grants {
             assert_refuses(&site, &line, &format!("add --by-name={kind}"));
+        } else if case.line == "consume s t --group #" {
+            assert_refuses(&site, &line, "--by-id=group or --by-name=group");
         } else {
             assert_finds(&site, &line);
         }
@@ -321,8 +323,11 @@ fn each_flag_reaches_its_own_topic() {
     );
 
     create_groups(&site, "s", "0", &["audit", "billing"]);
-    let moved = site.output("consume s 0 --group 1");
-    assert_fails(moved, 0, r#"moves the offsets of group "billing""#);
+    let refusal = site.output("consume s 0 --group 1");
+    assert_fails(refusal, 1, "--by-id=group or --by-name=group");
+    assert_eq!(site.json("group describe s 0 billing")["lag"], 1);
+    assert_eq!(site.run("consume s 0 --group 1 --by-id"), "for 1\n");
+    assert_eq!(site.json("group describe s 0 billing")["lag"], 0);
 
     site.run("topic delete s 1 --by-name --yes");
     assert_eq!(site.json("topic list")["topics"][0]["topic"], "2");

@@ -30,8 +30,8 @@ use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::values::{self, Position};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Cluster, Outcome, Session};
-use crate::tools::names::{Intent, Target};
-use crate::tools::{deadline, words};
+use crate::tools::deadline;
+use crate::tools::names::{Intent, Kind, Target};
 
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
@@ -66,8 +66,8 @@ pub(super) struct ConsumeArgs {
     /// Only these partitions, with commas
     #[arg(long, value_delimiter = ',')]
     partition: Vec<u32>,
-    /// Read as a member of this consumer group (name or id), and move its offsets; it is created
-    /// if it is missing
+    /// Read as a member of this consumer group, and move its offsets; it is created if it is
+    /// missing. A number needs --by-id or --by-name
     #[arg(long, conflicts_with_all = ["from", "partition"], value_parser = values::name)]
     group: Option<String>,
     /// Most messages in a request; a reply also ends at 4 MiB
@@ -93,23 +93,6 @@ impl ConsumeArgs {
     }
 }
 
-/// Says which group a number stands for, because the user may have meant a new one of that name.
-fn announce(cluster: &Cluster, topic_address: &TopicAddress, group: &Target) {
-    let path = format!(
-        "{}/consumer-groups/{}",
-        topic_address.path(),
-        group.segment()
-    );
-    if !matches!(group, Target::Name(_))
-        && let Ok(record) = cluster.read(&path)
-    {
-        words::complain(format_args!(
-            "this moves the offsets of group {} (id {})",
-            record["name"], record["id"]
-        ));
-    }
-}
-
 /// A group keeps its name, but not its id, if the topic is created again.
 fn group_identifier(group: &Target) -> Identifier<'_> {
     match group {
@@ -120,12 +103,14 @@ fn group_identifier(group: &Target) -> Identifier<'_> {
 
 pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
     span::check_order(args.from, args.until)?;
+    if let Some(word) = &args.group {
+        args.topic_address
+            .numbers
+            .require_meaning(Kind::Group, word)?;
+    }
     let cluster = args.common.connect()?;
     let (topic_address, group) =
         cluster.with_retries(FAILOVER_TIMEOUT, || args.resolve(&cluster))?;
-    if let Some(group) = &group {
-        announce(&cluster, &topic_address, group);
-    }
     let session = Session::new(&cluster, topic_address.identifiers())?;
     let reader = Reader::open(
         session,
