@@ -98,9 +98,6 @@ pub struct Policy {
     pub(crate) shared_address: Option<crate::config::Front>,
     /// Whether messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
-    /// Whether the nodes accept each other's HTTP login tokens. If so, the HTTP listener forwards a
-    /// request that this node's core refuses to another node.
-    pub(crate) shares_http_tokens: bool,
     /// Whether the data folder is on a file system without a disk, such as a tmpfs.
     pub(crate) is_folder_in_memory: bool,
 }
@@ -222,7 +219,6 @@ impl Setup {
                 vouches_above: 64,
                 shared_address: config.front(),
                 is_encrypted: false,
-                shares_http_tokens: true,
                 is_folder_in_memory: false,
             },
         }

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{done, rare_heartbeats, ready};
+use super::{done, http, rare_heartbeats, ready};
 use crate::support::deployment::{Deployment, Setup};
 
 const TOPIC: &str = "/streams/s/topics/t";
@@ -110,16 +110,19 @@ fn a_poll_with_auto_commit_at_any_node_counts_for_all() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_backup_that_cannot_forward_answers_a_poll_with_auto_commit() {
+fn a_backup_that_cannot_forward_refuses_a_poll_with_auto_commit() {
     let mut site = Site::new(Setup {
         shared_secret: false,
         ..rare_heartbeats()
     });
     site.send(0, 3);
-    site.token = site.cluster.renew_token(1);
     let next = "messages?kind=next&count=2&auto_commit=true";
-    assert_eq!(site.poll(1, next), [0, 1]);
-    assert_eq!(site.poll(1, next), [2, 3]);
+    assert_eq!(site.poll(0, next), [0, 1]);
+    site.token = site.cluster.renew_token(1);
+    let line = format!("GET {TOPIC}/{next}");
+    let refusal = http(&site.cluster, 1, &site.token, &line, Value::Null);
+    assert_eq!((refusal.status, refusal.error_id()), (503, Some(58)));
+    assert_eq!(site.poll(1, "messages?kind=next"), [2, 3]);
 }
 
 #[test]

@@ -108,15 +108,13 @@ pub(super) fn poll(
         return Ok(());
     }
     let is_http = info.protocol == Protocol::Http;
-    // A request can be relayed only if all nodes accept the same HTTP bearer tokens.
-    let can_forward = is_http && step.policy.shares_http_tokens;
     let query = PollQuery {
         key: target.key,
         strategy,
         count: wanted.count,
         auto_commit: wanted.auto_commit,
-        // Only the primary can store the offset, and the listener forwards a refused poll.
-        primary_only: primary_only || can_forward && wanted.auto_commit,
+        // Only the primary can store the offset. The listener forwards a refused poll if it can.
+        primary_only: primary_only || is_http && wanted.auto_commit,
     };
     // A backup must first have the writes that were acknowledged before the poll arrived
     // (`Arrival`), or only those from before the replica opened (`Start`).

@@ -182,7 +182,6 @@ impl Node {
             ..Host::new(shares, random)
         };
         let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
-        setup.policy.shares_http_tokens = web.as_ref().is_some_and(|web| web.tokens.cluster_wide);
         setup.policy.is_folder_in_memory = folder.is_in_memory();
         setup.overwrites_in_place = !["", "streams"]
             .iter()
