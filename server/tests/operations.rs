@@ -8,7 +8,7 @@ mod ballast;
 mod copies;
 mod crashes;
 mod expiring;
-mod first_boot;
+pub(crate) mod first_boot;
 mod forgetting;
 pub(crate) mod forks;
 mod freeze;
@@ -56,7 +56,7 @@ cases! {
     #[ignore = "slow: scripts/test-thorough"]
     first_boot::a_shorter_conflicting_history_is_kept: Never,
     #[ignore = "slow: scripts/test-thorough"]
-    first_boot::the_setting_prevents_a_second_cluster: Never,
+    first_boot::the_default_prevents_a_second_cluster: Never,
     #[ignore = "slow: scripts/test-thorough"]
     forgetting::a_fresh_node_does_not_lead: Fully,
     #[ignore = "slow: scripts/test-thorough"]

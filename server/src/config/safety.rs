@@ -44,7 +44,7 @@ mod tests {
     fn defaults_hold_with_and_without_values_in_effect() {
         let mut config = Config::parse("").unwrap();
         let defaults = Safety {
-            first_boot_waits_for_all_nodes: false,
+            first_boot_waits_for_all_nodes: true,
             flush_delay: ConfigDuration::from_millis(200),
             sync_delay: ConfigDuration::from_millis(5000),
             min_free_space: None,
@@ -72,14 +72,14 @@ mod tests {
     fn file_and_environment_set_them() {
         let text = "[partition]\nflush_delay = \"50ms\"\nsync_delay = \"1s\"\n";
         let variables = [
-            ("IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES", "true"),
+            ("IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES", "false"),
             ("IGGY_PARTITION_MIN_FREE_SPACE", "0"),
         ];
         let variables = Variables::of(variables.map(|(name, value)| (name.into(), value.into())));
         let checked = Config::check(text, &variables);
         assert_eq!(checked.problems, []);
         let expected = Safety {
-            first_boot_waits_for_all_nodes: true,
+            first_boot_waits_for_all_nodes: false,
             flush_delay: ConfigDuration::from_millis(50),
             sync_delay: ConfigDuration::from_millis(1000),
             min_free_space: Some(ConfigSize(0)),

@@ -202,9 +202,9 @@ const CORE: &[Key] = &[
     key(
         "cluster.first_boot_waits_for_all_nodes",
         Flag,
-        "false",
-        "empty nodes form a cluster only when all nodes are present, instead of a majority after \
-         10 s; then a lost disk cannot be taken for a first boot",
+        "true",
+        "empty nodes form a cluster only when all nodes are present; with false a majority does \
+         after 10 s, and lost disks can be taken for a first boot",
     ),
     key(
         "cluster.replica_bind_ip",

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::scene::payload;
 use crate::backup::site::{STREAM, Site, succeeds};
 use crate::disks::images::Image;
+use crate::operations::first_boot::WAITS_FOR_ALL;
 use crate::support::raw_client::send_body;
 
 const SEGMENT_BYTES: u64 = 8 << 20;
@@ -34,6 +35,7 @@ fn a_compressed_folder_compresses_refilled_and_preallocated_segments_and_keeps_i
         // The third node then needs a state transfer.
         site.cluster
             .set_all("IGGY_PARTITION_EVICTED_RING_CAPACITY", "1");
+        site.cluster.set_all(WAITS_FOR_ALL, "false");
         site.cluster.start_each(&[0, 1]);
         site.cluster.wait_all_ready();
         site.renew_token();

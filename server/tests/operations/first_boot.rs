@@ -17,6 +17,7 @@ fn formed_by(nodes: &[usize], variation: Variation) -> Scenario {
         root_hash: RootHash::Real,
         ..variation.setup()
     });
+    cluster.set_all(WAITS_FOR_ALL, "false");
     cluster.start_each(nodes);
     cluster.wait_all_ready();
     let mut it = Scenario::adopt(cluster, variation, 2);
@@ -55,7 +56,6 @@ fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming()
         proxies: true,
         ..Setup::new(3)
     });
-    cluster.set_all(WAITS_FOR_ALL, "true");
     cluster.sever_links(|low, _| low == 1);
     cluster.start_all();
     cluster.wait("node 0 to lead", |cluster| {
@@ -77,7 +77,6 @@ fn a_first_boot_that_an_older_build_left_without_a_quorum_is_resumed() {
         root_hash: RootHash::Real,
         ..Setup::new(3)
     });
-    cluster.set_all(WAITS_FOR_ALL, "true");
     unpack("unformed-19b5dbe.tar.gz", &cluster);
     assert_forms(cluster);
 }
@@ -89,10 +88,10 @@ fn leave_an_empty_majority(it: &mut Scenario) {
     it.cluster.wipe(1);
 }
 
-pub(crate) fn the_setting_prevents_a_second_cluster(variation: Variation) {
+pub(crate) fn the_default_prevents_a_second_cluster(variation: Variation) {
     let mut it = formed_by(&[0, 1], variation);
     leave_an_empty_majority(&mut it);
-    it.cluster.set_all(WAITS_FOR_ALL, "true");
+    it.cluster.set_all(WAITS_FOR_ALL, "");
     it.cluster.start_each(&[1, 2]);
     it.load.start();
     it.assert_no_service(&[1, 2]);

@@ -82,6 +82,7 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_new_cluster_rises_without_a_node_that_never_joined() {
     let mut cluster = Deployment::new(Setup::new(3));
+    cluster.set_all(super::first_boot::WAITS_FOR_ALL, "false");
     cluster.set(1, HOLD, "1");
     cluster.start_each(&[0, 1]);
     wait_level(&mut cluster, 1);
@@ -95,7 +96,6 @@ fn a_new_cluster_rises_without_a_node_that_never_joined() {
 #[ignore = "slow: scripts/test-thorough"]
 fn the_key_of_a_node_holds_the_level_while_that_node_is_down() {
     let mut cluster = Deployment::new(Setup::new(3));
-    cluster.set_all(super::first_boot::WAITS_FOR_ALL, "true");
     cluster.set(2, HOLD, "1");
     cluster.start_all();
     wait_level(&mut cluster, 1);

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::ballast::Ballast;
-use super::first_boot::WAITS_FOR_ALL;
 use super::readiness::{fill_segments, is_try_again, wait_unready};
 use super::scenario::{Scenario, assert_no_service};
 use super::variation::Variation;
@@ -22,12 +21,10 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
 
 /// Nodes that are configured as "Three nodes" says.
 fn configured(variation: Variation) -> Deployment {
-    let mut cluster = Deployment::new(Setup {
+    Deployment::new(Setup {
         root_hash: RootHash::Real,
         ..variation.setup()
-    });
-    cluster.set_all(WAITS_FOR_ALL, "true");
-    cluster
+    })
 }
 
 fn started(variation: Variation) -> Scenario {

@@ -219,9 +219,6 @@ fn lose_most_disks(nodes: &mut dyn Nodes) {
     let survivor = (lost[1] + 1) % 3;
     nodes.kill(&lost);
     lost.iter().for_each(|node| wipe(nodes, *node));
-    for node in lost {
-        nodes.set(node, "IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES", "true");
-    }
     nodes.start(&lost);
     nodes.stop(&[survivor]);
     succeed(on(nodes, survivor, "recover force-lead"));

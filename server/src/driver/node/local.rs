@@ -159,8 +159,7 @@ impl LocalCluster {
             "tcp.address = '{}'\nwebsocket.address = '{}'\nhttp.address = '{}'\n\
              http.jwt.encoding_secret = '{secret}'\nquic.enabled = false\n\
              sharding.cpu_allocation = 1\nsharding.pin_cores = false\n\
-             [cluster]\nenabled = {}\nname = 'biplane-local'\n\
-             first_boot_waits_for_all_nodes = true\n{roster}",
+             [cluster]\nenabled = {}\nname = 'biplane-local'\n{roster}",
             first.tcp,
             first.websocket,
             first.http,

@@ -182,7 +182,7 @@ impl Layout {
              # The supervisor keeps what a node writes to standard error.\n\
              [logging]\nfile_enabled = false\n\n\
              [cluster]\nenabled = {enabled}\nname = \"biplane-dev\"\n\
-             first_boot_waits_for_all_nodes = true\nheartbeat_timeout = \"{}ms\"\n",
+             heartbeat_timeout = \"{}ms\"\n",
             self.address(0, CLIENT),
             self.address(0, WEBSOCKET),
             self.address(0, HTTP),
