@@ -36,6 +36,7 @@ use std::process::ExitCode;
 use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
+use self::complete_generation::CompleteGeneration;
 use self::history::Direction;
 use self::record::Record;
 use self::report::Report;
@@ -82,6 +83,10 @@ struct RestoreArgs {
     /// Those messages are lost
     #[arg(long)]
     accept_damage: bool,
+    /// Finish a standby with this generation although a later one is final, or its freeze was
+    /// undone. What was acknowledged since is lost
+    #[arg(long, requires = "generation")]
+    accept_loss: bool,
     /// Keep the folder up to date with the backup, as a standby, and delete from it what the backup
     /// no longer has. A run with --generation ends this one, and makes the folder ready to serve
     #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
@@ -144,8 +149,13 @@ enum RestoreError {
     )]
     NotHeld(Box<RestoreError>, Generation),
     #[error(
-        "the freeze of generation {0} was undone, and the backup has replaced it with {1}. To \
-         finish with it all the same, name the standby's own folder as the source"
+        "the final generation is {1}: finish all nodes with that one. To finish with {0} and lose \
+         what was acknowledged since, pass --accept-loss"
+    )]
+    BeforeFinal(Generation, Generation),
+    #[error(
+        "the freeze of generation {0} was undone, and the backup has gone on with {1}. To finish \
+         with {0} and lose what was acknowledged since, pass --accept-loss"
     )]
     Undone(Generation, Generation),
     #[error(
@@ -337,8 +347,28 @@ fn check_order(
     if record.is_followed {
         record.roll_back_to_complete_if_wanted(source.manifest());
         history::check_metadata(&record, source, Direction::Either)?;
+        if let Origin::Backup { manifest, later } = &source.origin {
+            let own = record.whole.as_ref().map(CompleteGeneration::newest_known);
+            check_loss(manifest, own.max(later.clone()), args)?;
+        }
     }
     Ok(())
+}
+
+/// Refuses to finish a standby with another generation than the final one, since a resize must lose
+/// nothing. `newest` has the name and the freeze of the newest generation that is known.
+fn check_loss(
+    wanted: &Manifest,
+    newest: Option<(Generation, Option<String>)>,
+    args: &RestoreArgs,
+) -> Result<(), RestoreError> {
+    let name = wanted.generation();
+    match newest.filter(|(newest, freeze)| *newest > name && *freeze != wanted.freeze) {
+        _ if args.accept_loss => Ok(()),
+        Some((newest, Some(_))) => Err(RestoreError::BeforeFinal(name, newest)),
+        Some((newest, None)) if wanted.is_final() => Err(RestoreError::Undone(name, newest)),
+        _ => Ok(()),
+    }
 }
 
 /// Only a standby is finished a second time. Its finish must name a generation, because the latest

@@ -4,7 +4,11 @@ use std::path::Path;
 
 use super::bucket::place;
 use super::mock_s3::{Fault, MockS3};
-use super::site::{STREAM, Site, TOPICS, assert_says, listed, messages, program, succeeds};
+use super::site::{
+    STREAM, Site, TOPICS, assert_says, ends_with, listed, messages, program, succeeds,
+};
+use super::standby::{back_up, finish};
+use super::standby_alone::standby_at;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::{PASSWORD, USER, server, wait_until};
@@ -60,6 +64,38 @@ fn a_feed_ends_at_a_freeze_with_all_that_was_acknowledged() {
         "{lines:?}"
     );
     assert_says(&lines[1], "its freeze was undone");
+}
+
+#[test]
+fn a_standby_takes_another_generation_than_the_final_one_only_with_a_flag() {
+    let mut site = Site::with_topics(1);
+    let backup = site.path("backup");
+    site.send((TOPICS[0], 0), 1, 10);
+    succeeds(site.backup(&backup).args(["--keep", "2"]));
+    let early = back_up(|| site.backup(&backup));
+    let behind = standby_at(&backup, &early);
+    site.send((TOPICS[0], 0), 3, 10);
+    freeze(&site, &[]);
+    let told = succeeds(&mut site.backup(&backup));
+    let last = listed(&mut site.backup(&backup)).remove(0);
+    let (before, _) = told.split_once("Deleted from").expect("a deletion");
+    assert_says(before, &last);
+
+    let ahead = standby_at(&backup, &last);
+    // The last source is a folder that knows nothing of the final generation.
+    let own = behind.cluster.data(0);
+    for (standby, source) in [(&behind, &backup), (&ahead, &backup), (&ahead, &own)] {
+        let told = ends_with(1, &mut finish(standby, 0, source, &early));
+        assert_says(&told, &format!("the final generation is {last}"));
+    }
+    succeeds(finish(&behind, 0, &backup, &early).arg("--accept-loss"));
+    succeeds(&mut finish(&behind, 0, &backup, &last));
+
+    freeze(&site, &["--undo"]);
+    succeeds(&mut site.backup(&backup));
+    let mut undone = finish(&ahead, 0, &backup, &last);
+    assert_says(&ends_with(1, &mut undone), "was undone");
+    succeeds(undone.arg("--accept-loss"));
 }
 
 #[test]

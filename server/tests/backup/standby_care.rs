@@ -213,10 +213,9 @@ fn a_standby_is_no_longer_final_once_it_sees_a_run_after_the_freeze() {
     Follower::start(&standby, standby.restore(0, &backup)).wait_for("tries again");
     assert_eq!(gauge(&standby, "final"), 0);
     fs::remove_dir_all(&backup).unwrap();
-    assert_says(
-        &succeeds(&mut finish(&standby, 0, &backup, &name)),
-        "is not final",
-    );
+    let mut undone = finish(&standby, 0, &backup, &name);
+    assert_says(&ends_with(1, &mut undone), "was undone");
+    assert_says(&succeeds(undone.arg("--accept-loss")), "is not final");
 }
 
 #[test]

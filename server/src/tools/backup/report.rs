@@ -25,10 +25,6 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
         }
     }
     lines.extend(compression(manifest));
-    if !outcome.replaced.is_empty() {
-        let names = replaced(outcome).join(", ");
-        lines.push(format!("Deleted from the backup: {names}."));
-    }
     let name = manifest.generation();
     lines.push(match manifest.keep {
         0 | 1 => format!("It is generation {name}; no other is kept."),
@@ -39,6 +35,11 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
             "It is final: the cluster was frozen throughout. Finish each new node with \
              `biplane restore {location} --generation {name}`."
         ));
+    }
+    // Other names come last, because scripts take the first one for that of this run.
+    if !outcome.replaced.is_empty() {
+        let names = replaced(outcome).join(", ");
+        lines.push(format!("Deleted from the backup: {names}."));
     }
     format.show(&to_json(outcome, location), lines);
 }

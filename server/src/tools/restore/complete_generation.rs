@@ -52,6 +52,18 @@ impl CompleteGeneration {
             == (manifest.number, manifest.began_at, &manifest.metadata)
     }
 
+    /// The name and the freeze of the backup's newer generation, if one is known.
+    pub(super) fn later(&self) -> Option<(Generation, Option<String>)> {
+        let (name, freeze) = self.later.as_ref()?;
+        Some((Generation::parse(name).ok()?, freeze.clone()))
+    }
+
+    /// Like [`Self::later`], but falls back to this generation.
+    pub(super) fn newest_known(&self) -> (Generation, Option<String>) {
+        let own = || (self.manifest.generation(), self.manifest.freeze.clone());
+        self.later().unwrap_or_else(own)
+    }
+
     pub(super) fn record_latest(&mut self, latest: &Manifest) {
         if latest.cluster == self.manifest.cluster && latest.number > self.manifest.number {
             self.later = Some((latest.generation().to_string(), latest.freeze.clone()));

@@ -13,21 +13,13 @@ use super::round::Standby;
 use super::space::Budget;
 use super::standby_reader::StandbyReader;
 use super::target::{State, Target};
-use super::{Node, RestoreArgs, RestoreError, copy_and_finish, from_source};
-use crate::tools::archive::{Archive, ArchiveError, Manifest};
+use super::{Node, RestoreArgs, RestoreError, check_loss, copy_and_finish, from_source};
+use crate::tools::archive::{Archive, Manifest};
 use crate::tools::store::{Access, Location};
 use crate::tools::words;
 
 /// How long the backup has to name its latest generation.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The timeout for a final generation, where the answer may show that the freeze was undone.
-const FINAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-struct Answer {
-    latest: Manifest,
-    /// The backup no longer has the standby's generation.
-    has_dropped: bool,
-}
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a finish does if the folder's own copy is known to be damaged.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +40,7 @@ pub(super) fn finish(
         if State::of(node)? == State::Unused {
             return Err(RestoreError::NotEmpty(node.data.clone()));
         }
-        let latest = ask(location, &complete).map(|answer| answer.latest.generation());
+        let latest = ask(location).map(|latest| latest.generation());
         let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
         let names = format!("; it holds {stored_generation}{latest}");
         return Err(RestoreError::NeedsGeneration(node.data.clone(), names));
@@ -59,21 +51,14 @@ pub(super) fn finish(
             other => other,
         });
     }
-    let answer = ask(location, &complete);
-    if let Some(Answer {
-        latest,
-        has_dropped,
-    }) = &answer
-    {
+    let latest = ask(location);
+    if let Some(latest) = &latest {
         if latest.generation() == stored_generation && !complete.is(latest) {
             return from_source(node, location, args);
         }
         complete.record_latest(latest);
-        if *has_dropped && complete.manifest.is_final() && !complete.is_final() {
-            return Err(RestoreError::Undone(stored_generation, latest.generation()));
-        }
     }
-    let latest = answer.map(|answer| answer.latest);
+    check_loss(&complete.manifest, complete.later(), args)?;
     if from_folder(node, args, latest.as_ref(), OwnDamage::LeaveToSource)? {
         return Ok(());
     }
@@ -119,25 +104,13 @@ fn from_folder(
 
 /// Asks the backup for its latest generation; `None` unless `location` is a backup that answers in
 /// time.
-fn ask(location: &Location, complete: &CompleteGeneration) -> Option<Answer> {
-    let timeout = if complete.manifest.is_final() {
-        FINAL_ANSWER_TIMEOUT
-    } else {
-        ANSWER_TIMEOUT
-    };
+fn ask(location: &Location) -> Option<Manifest> {
     let location = location.clone();
-    let name = complete.manifest.generation();
     let read = move || {
-        let archive = Archive::open(&location, Access::List, timeout).ok()?;
-        Some(Answer {
-            latest: archive.manifest(None).ok()?,
-            has_dropped: matches!(
-                archive.manifest(Some(&name)),
-                Err(ArchiveError::Unknown(..))
-            ),
-        })
+        let archive = Archive::open(&location, Access::List, ANSWER_TIMEOUT).ok()?;
+        archive.head().ok()
     };
     let (sender, answers) = mpsc::channel();
     thread::spawn(move || drop(sender.send(read())));
-    answers.recv_timeout(timeout).ok()?
+    answers.recv_timeout(ANSWER_TIMEOUT).ok()?
 }

@@ -143,11 +143,7 @@ impl StandbyReader {
         let manifest = self.manifest();
         let basis = self.record.basis.as_ref();
         let metadata = basis.and_then(|basis| decode_snapshot(&basis.snapshot).ok());
-        let later = self
-            .complete
-            .later
-            .clone()
-            .and_then(|(name, freeze)| Some((Generation::parse(&name).ok()?, freeze)));
+        let later = self.complete.later();
         Ok(Source {
             title: format!(
                 "standby of cluster {:?} (generation {})",
