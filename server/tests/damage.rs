@@ -6,6 +6,7 @@ mod deleted_files;
 mod failed_syncs;
 mod gap_batches;
 mod indexes;
+mod root_user;
 mod scrub;
 mod small_files;
 

@@ -12,7 +12,6 @@ use crate::support::deployment::{Deployment, LOG_FILES, Listener, Setup};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// It has no checksum: docs/reference/known-gaps.md says why.
-const ROOT_USER: &str = "metadata/root.user";
 
 /// Nodes with all listeners, log files and encryption. None runs yet.
 fn site_with_all_files(nodes: usize) -> Site {
@@ -120,7 +119,7 @@ fn a_restored_node_starts_whole_or_names_any_damaged_file_outside_its_logs() {
             let mut flipped = bytes.clone();
             flipped[middle] ^= 2;
             versions.extend([Some(Vec::new()), Some(bytes[..middle].to_vec())]);
-            versions.extend((name != ROOT_USER).then_some(Some(flipped)));
+            versions.push(Some(flipped));
         }
         for version in versions {
             println!("{name} with {:?} bytes", version.as_ref().map(Vec::len));

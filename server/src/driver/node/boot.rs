@@ -23,6 +23,7 @@ use super::workers::Workers;
 use super::{Inbox, Node, root};
 use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables, link_security};
 use crate::core::boot::{self, formats};
+use crate::core::root_checksums::RootChecksums;
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
 use crate::driver::connection::{self, ListenerKind, ListenerState, websocket};
@@ -165,6 +166,7 @@ impl Node {
             &settings.variables,
             settings.with_default_root,
         )?;
+        let root_checksums = RootChecksums::of(&root);
         let mut config = settings.config;
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
         let cpus = cpus::CpuPlan::of(&config, identity.replica.0);
@@ -198,6 +200,8 @@ impl Node {
                 OpenFailure::File(error) => files.unusable(error).into(),
             }
         })?;
+        // Only now is it certain that this build may change the folder.
+        root::record_checksums(folder.path(), &root_checksums);
 
         let bell = Arc::new(Bell::default());
         let (disk_post, disk) = mailbox::unbounded(&bell);

@@ -13,7 +13,10 @@ use tracing::{info, warn};
 
 use crate::config::Variables;
 use crate::core::boot::ROOT_FILE;
+use crate::core::root_checksums::RootChecksums;
 use crate::driver::node::passwords;
+use crate::driver::storage::boot_folder;
+use crate::driver::storage::file_disk::FileView;
 
 const USERNAME: &str = "IGGY_ROOT_USERNAME";
 const PASSWORD: &str = "IGGY_ROOT_PASSWORD";
@@ -52,7 +55,7 @@ pub enum RootError {
         #[source]
         source: io::Error,
     },
-    /// The file holds something else.
+    /// The file holds something else, or does not match its checksums.
     #[error("the root user file {} is damaged; restore it, or remove it and set {USERNAME} and \
              {PASSWORD}", path.display())]
     Damaged {
@@ -133,7 +136,7 @@ pub(super) fn resolve(
 ) -> Result<RootUser, RootError> {
     let given = given(variables, with_default)?;
     let path = folder.join(ROOT_FILE);
-    if let Some(stored) = read(&path)? {
+    if let Some(stored) = stored(folder)? {
         return Ok(stored);
     }
     if folder.join("metadata/journal.wal").exists() {
@@ -162,7 +165,25 @@ pub(super) fn resolve(
 
 /// The root user that the node in `folder` was first started with.
 pub(crate) fn stored(folder: &Path) -> Result<Option<RootUser>, RootError> {
-    read(&folder.join(ROOT_FILE))
+    let path = folder.join(ROOT_FILE);
+    let root = read(&path)?;
+    let checksums = RootChecksums::read(&FileView::of(folder));
+    match root.as_ref().zip(checksums) {
+        Some((root, checksums)) if checksums.show_damage_to(root) => {
+            Err(RootError::Damaged { path })
+        }
+        _ => Ok(root),
+    }
+}
+
+/// Writes the checksums of a root user that is new or was replaced. The node can run without them,
+/// as it must on a full disk.
+pub(super) fn record_checksums(folder: &Path, checksums: &RootChecksums) {
+    let is_current = RootChecksums::read(&FileView::of(folder)).as_ref() == Some(checksums);
+    let path = folder.join(RootChecksums::FILE);
+    if !is_current && let Err(error) = boot_folder::replace(&path, &checksums.encode()) {
+        warn!(%error, "starting without {}", path.display());
+    }
 }
 
 fn read(path: &Path) -> Result<Option<RootUser>, RootError> {

@@ -2,6 +2,7 @@
 
 use biplane_journal::{Identity, SuperblockRecord, encode_superblock, snapshot_trailer};
 use biplane_metadata_plane::RESTORED_MARK;
+use biplane_metadata_plane::RootUser;
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, encode_snapshot};
 use biplane_metadata_plane::state::Prepared;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -12,6 +13,8 @@ use biplane_wire::{
 };
 
 use super::target::Target;
+use crate::core::boot::ROOT_FILE;
+use crate::core::root_checksums::RootChecksums;
 use crate::tools::files::FileError;
 
 pub(super) const SUPERBLOCK: &str = "metadata/superblock.a";
@@ -41,8 +44,7 @@ pub(super) struct Restored {
     op: Op,
     timestamp: u64,
     payload: Vec<u8>,
-    /// The content of `root.user`.
-    root: Option<String>,
+    root: Option<RootUser>,
 }
 
 impl Restored {
@@ -66,7 +68,10 @@ impl Restored {
             op,
             timestamp,
             payload: encode_snapshot(timestamp, op, &state, &TableImage::default()),
-            root: root.map(|root| format!("{}\n{}\n", root.username, root.password_hash)),
+            root: root.map(|root| RootUser {
+                username: root.username.to_string(),
+                password_hash: root.password_hash.clone(),
+            }),
         }
     }
 
@@ -82,7 +87,9 @@ impl Restored {
             target.write(RESTORED_MARK, b"")?;
         }
         if let Some(root) = &self.root {
-            target.write("metadata/root.user", root.as_bytes())?;
+            let text = format!("{}\n{}\n", root.username, root.password_hash);
+            target.write(ROOT_FILE, text.as_bytes())?;
+            target.write(RootChecksums::FILE, &RootChecksums::of(root).encode())?;
         }
         target.write(JOURNAL, &self.checkpoint_prepare(node).to_vec())?;
         let snapshot = [&self.payload[..], &snapshot_trailer(&self.payload)].concat();

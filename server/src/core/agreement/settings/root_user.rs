@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::core::agreement::report::Settings;
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
+use crate::core::root_checksums::RootChecksums;
 use crate::core::{Job, JobResult, Output};
 
 /// The file with the first root user: its name and its password hash, on a line each.
@@ -54,6 +55,8 @@ pub(super) struct RootCredentials {
     last_token: u64,
     /// The root user that this process has written to [`ROOT_FILE`].
     file: SmallFile<Option<RootUser>>,
+    /// The root user whose checksums this process has written.
+    checksums: SmallFile<Option<RootUser>>,
 }
 
 impl RootCredentials {
@@ -65,6 +68,8 @@ impl RootCredentials {
             last_token: JOB_TOKEN_BIT,
             // The node cannot continue without this file, so a failed write is retried at once.
             file: SmallFile::new(path, FileQueue::RootUser, None).without_pause(),
+            checksums: SmallFile::new(RootChecksums::path(), FileQueue::RootChecksums, None)
+                .without_pause(),
         }
     }
 
@@ -121,7 +126,7 @@ impl RootCredentials {
     }
 
     /// Makes this node's root user one of those of the `donors`, the peers with data. Returns
-    /// `true` once it is, and `false` while a check or the write is under way.
+    /// `true` once it is, and `false` while a check or a write is under way.
     ///
     /// If the donors differ, the password divides them into those that it matches and the others.
     /// The node follows the larger side, and in a tie the matching one.
@@ -134,7 +139,10 @@ impl RootCredentials {
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
         let donors: Vec<&Settings> = donors.collect();
-        let is_idle = self.file.is_idle(now);
+        let encode = |root: &Option<RootUser>| Some(RootChecksums::of(root.as_ref()?).encode());
+        let write = self.checksums.store(self.file.stored(), encode, now);
+        out.extend(write.map(Output::Disk));
+        let is_idle = self.file.is_idle(now) && self.checksums.stored() == self.file.stored();
         if !is_idle || mutated!(RootNotAdopted) || donors.iter().all(|it| is_own(it)) {
             return is_idle;
         }
@@ -174,6 +182,7 @@ impl RootCredentials {
     /// Returns the root user that `done` has stored, if any.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
+        self.checksums.on_completion(done, now);
         self.file.on_completion(done, now)?.clone()
     }
 }

@@ -34,6 +34,8 @@ pub(in crate::core::agreement) enum FileQueue {
     UsedKeys = 14,
     /// An operator's pending command to reset root's password.
     RootPasswordReset = 20,
+    /// The checksums of the root user's file.
+    RootChecksums = 21,
 }
 
 impl FileQueue {
