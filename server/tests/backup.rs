@@ -10,6 +10,7 @@ mod copies;
 mod costs;
 mod crashes;
 mod credentials;
+mod daily_generations;
 mod downgrades;
 mod encryption;
 mod feeds;

@@ -23,6 +23,7 @@ mod compression;
 mod confirmation;
 pub(super) mod generations;
 pub(super) mod merged;
+pub(super) mod retention;
 pub(super) mod superseded;
 pub(super) mod sweep;
 pub(super) mod transfers;
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use self::chunk::{Chunk, Flaw};
 use self::generations::Generation;
+use self::retention::{BeforeRemovals, Keep};
 use self::superseded::Superseded;
 use super::store::{Access, Fetched, Location, MANIFEST, Store, StoreError};
 use crate::core::export::Offsets;
@@ -104,9 +106,12 @@ pub(super) struct Manifest {
     /// Counts the runs from 1. Releases without generations wrote neither this nor `keep`.
     #[serde(default)]
     pub(super) number: u64,
-    /// How many generations stay, this one included.
+    /// Which generations stay.
     #[serde(default)]
-    pub(super) keep: usize,
+    pub(super) keep: Keep,
+    /// Those that [`Keep::Daily`] keeps whatever their day.
+    #[serde(default, skip_serializing_if = "BeforeRemovals::is_empty")]
+    pub(super) before_removals: BeforeRemovals,
     /// Whether its run has compressed new chunks. Chunks of earlier runs keep their form.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) compresses: bool,
@@ -125,8 +130,8 @@ pub(super) struct Manifest {
     /// The freeze of the cluster that spanned the whole run, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<String>,
-    /// Whether the next generation replaces this one. An interim generation does not count towards
-    /// `keep`, so the frequent runs of a feed do not push out the older generations.
+    /// Whether a feed without `--keep` has made it. An interim generation does not count towards
+    /// [`Keep::Newest`], so the frequent runs of a feed do not push out the older generations.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_interim: bool,
     /// Recent generations that are no longer kept, but that readers can still open by name.
@@ -225,7 +230,7 @@ impl Manifest {
         let format = match self.key_fingerprint {
             _ if self.compresses || self.has_compressed_chunks() => FORMAT_COMPRESSED,
             _ if !self.used_keys.is_unchanged() => FORMAT_KEYS,
-            _ if self.keep > 1 => FORMAT_GENERATIONS,
+            _ if self.keep != Keep::Newest(1) => FORMAT_GENERATIONS,
             Some(_) => FORMAT_ENCRYPTED,
             None => FORMAT,
         };

@@ -33,6 +33,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 use self::client::Client;
 use self::freeze_watch::FreezeWatch;
 use self::run::Plan;
+use super::archive::retention::Keep;
 use super::archive::sweep::Sweep;
 use super::archive::{Archive, ArchiveError};
 use super::connect;
@@ -45,10 +46,6 @@ use crate::driver::net::tls::TlsError;
 
 /// Name of the subcommand.
 pub const NAME: &str = "backup";
-
-/// The largest `--keep`. It is bounded because a run reads every kept manifest before it removes
-/// files.
-const KEEP_MAX: i64 = 1000;
 
 #[derive(Args)]
 struct BackupArgs {
@@ -68,13 +65,14 @@ struct BackupArgs {
     #[arg(long, conflicts_with = "quick")]
     check_all: bool,
     /// Replace a backup of another cluster, of this one before it was restored or lost data, or
-    /// one that is too damaged to tell. What only that backup has is lost
+    /// one that is too damaged to tell. What only that backup has is lost, as --keep deletes it
     #[arg(long)]
     replace: bool,
-    /// Keep this many generations, the new one included, and delete the older ones [default: as in
-    /// the last run, at first 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
-    keep: Option<u16>,
+    /// Keep this many generations, the new one included, and delete the older ones. `default`
+    /// keeps the latest of each of the last 14 days, and for 14 days the last one before a deletion
+    /// or purge. Later runs keep the choice
+    #[arg(long, value_name = "N", value_parser = Keep::parse)]
+    keep: Option<Keep>,
     /// Compress new files of messages with zstd, in this run and in later ones. Releases before
     /// 0.7.0 cannot read the backup then
     #[arg(long)]
@@ -166,10 +164,10 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
         return feed::feed(args, &location, interval);
     }
     let client = Client::connect(args)?;
-    let archive = Archive::open(&location, Access::Write, args.timeout)?;
+    let mut archive = Archive::open(&location, Access::Write, args.timeout)?;
     let plan = Plan::single(args);
     let watch = FreezeWatch::new(&client);
-    let outcome = run::run(&client, &archive, &plan, &watch)?;
+    let outcome = run::run(&client, &mut archive, &plan, &watch)?;
     outcome.tidy(&archive, Sweep::Periodic, &watch);
     report::in_full(&outcome, &location, args.format);
     Ok(())

@@ -79,7 +79,7 @@ fn runs_keep_the_choice_until_one_makes_another() {
     assert_says(&run(&mut site, &[]), "older ones are still compressed");
     assert_eq!((counts(&backup), format(&backup).as_str()), ([3, 3], "5"));
     site.purge(TOPICS[1]);
-    run(&mut site, &[]);
+    run(&mut site, &["--keep", "1"]);
     assert_eq!((counts(&backup), format(&backup).as_str()), ([1, 0], "1"));
     for other in ["--no-compress", "--list"] {
         ends_with(2, site.backup(&backup).args([COMPRESS, other]));

@@ -179,3 +179,18 @@ fn the_last_release_refuses_a_compressed_standby_or_restore() {
         target.start();
     }
 }
+
+#[test]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
+fn the_last_release_follows_a_default_backup_and_deletes_none_of_its_generations() {
+    let mut site = Site::with_topics(1);
+    let backup = site.path("backup");
+    site.send_to_all(3, 10);
+    let first = back_up(|| site.backup(&backup));
+    site.purge(TOPICS[0]);
+    let second = back_up(|| site.backup(&backup));
+    let standby = Site::new(1);
+    Follower::start(&standby, old(&standby.restore(0, &backup))).wait_to_have(&second);
+    succeeds(&mut old(&site.backup(&backup)));
+    succeeds(program("verify", &backup).args(["--generation", &first]));
+}

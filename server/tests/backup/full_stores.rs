@@ -75,6 +75,7 @@ fn superseded_generations_give_way_to_a_new_one() {
     let s3 = MockS3::start();
     s3.state().quota = Some(1_000_000);
     site.send((TOPICS[0], 0), 1, 600_000);
+    succeeds(s3.serves(site.backup(place())).args(["--keep", "1"]));
     let mut feed = Background::start(s3.serves(site.backup(place())).args(["--every", "50ms"]));
     feed.wait_for("It is generation", 1);
     site.purge(TOPICS[0]);

@@ -90,7 +90,7 @@ fn a_second_run_follows_retention_purges_and_new_topics_with_old_ids() {
         site.create_topic(topic);
     }
     site.send((TOPICS[1], 0), 9, 10);
-    assert_mirrors(&mut site, &backup, &[]);
+    assert_mirrors(&mut site, &backup, &["--keep", "1"]);
     assert_eq!(chunks(&backup).len(), 1, "old files are removed");
 }
 

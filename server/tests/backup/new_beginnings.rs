@@ -1,28 +1,17 @@
 //! A node that has come back empty overtakes the numbers of its past, and erases no copy of that.
 
-use std::fs;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, succeeds};
+use super::site::{STREAM, Site, TOPICS, assert_says, edit_manifest, ends_with, files, succeeds};
 use super::standby::{Follower, back_up, finish};
 
 /// Makes the manifest one of an earlier release.
 fn drop_history(backup: &Path) {
-    let path = backup.join("backup.manifest");
-    let text = fs::read_to_string(&path).unwrap();
-    let mut manifest: Value = serde_json::from_str(text.split_once('\n').unwrap().1).unwrap();
-    manifest.as_object_mut().unwrap().remove("history");
-    let json = manifest.to_string();
-    fs::write(
-        path,
-        format!(
-            "biplane-backup 1 {}\n{json}",
-            blake3::hash(format!("1{json}").as_bytes())
-        ),
-    )
-    .unwrap();
+    edit_manifest(backup, |manifest| {
+        manifest.as_object_mut().unwrap().remove("history");
+    });
 }
 
 fn assert_kept(edit: impl Fn(&Path)) {

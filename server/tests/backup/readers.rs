@@ -36,6 +36,7 @@ fn a_name_from_the_list_outlasts_some_runs_of_a_feed_and_the_files_stay_bounded(
     site.send((TOPICS[0], 0), 1, 10);
     site.send((TOPICS[1], 0), 1, 10);
     let content = site.content(0);
+    succeeds(site.backup(&backup).args(["--keep", "1"]));
     let mut feed = Background::start(site.backup(&backup).args(["--every", "50ms"]));
     feed.wait_for("It is generation", 1);
     let name = listed(&mut program("backup", &backup)).remove(0);
@@ -98,7 +99,7 @@ fn readers_that_outlast_their_generation_go_on_with_the_latest_and_only_read() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
     site.send_to_all(2, 10);
-    succeeds(&mut s3.serves(site.backup(place())));
+    succeeds(s3.serves(site.backup(place())).args(["--keep", "1"]));
     let kept = s3.keys("0-0-0/").remove(0);
     let mut target = Site::new(1);
     let readers = held(
@@ -134,6 +135,7 @@ fn a_slow_reader_of_a_folder_keeps_its_files_and_does_not_stop_the_feed() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
     site.send((TOPICS[0], 0), 1, 10);
+    succeeds(site.backup(&backup).args(["--keep", "1"]));
     let mut feed = Background::start(site.backup(&backup).args(["--every", "50ms"]));
     feed.wait_for("It is generation", 1);
     let name = listed(&mut program("backup", &backup)).remove(0);

@@ -399,6 +399,22 @@ pub(crate) fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
+/// Changes the JSON of the latest manifest, and corrects its checksum.
+pub(crate) fn edit_manifest(backup: &Path, edit: impl FnOnce(&mut Value)) {
+    let path = backup.join("backup.manifest");
+    let text = fs::read_to_string(&path).expect("a manifest");
+    let (head, json) = text.split_once('\n').expect("two lines");
+    let format = head.split(' ').nth(1).expect("a format");
+    let mut manifest = serde_json::from_str(json).expect("JSON");
+    edit(&mut manifest);
+    let checksum = blake3::hash(format!("{format}{manifest}").as_bytes());
+    fs::write(
+        path,
+        format!("biplane-backup {format} {checksum}\n{manifest}"),
+    )
+    .expect("a file");
+}
+
 /// Flips one bit; a second call undoes it.
 pub(crate) fn flip(path: &Path, position: usize) {
     let mut bytes = fs::read(path).expect("a file");

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use super::chunk::Chunk;
+use super::retention::Keep;
 use super::{Archive, ArchiveError, Manifest, snapshot_name, superseded};
 use crate::tools::store::{MANIFEST, Store, StoreError};
 use crate::tools::words;
@@ -42,6 +43,11 @@ impl Generation {
         self.number
     }
 
+    /// The day in UTC on which its run began. Later days sort later.
+    pub(super) fn day(&self) -> String {
+        self.time.chars().take("YYYYMMDD".len()).collect()
+    }
+
     /// The path of the generation's manifest once it is no longer the latest.
     pub(super) fn file(&self) -> String {
         format!("{FOLDER}/{self}{SUFFIX}")
@@ -77,12 +83,6 @@ impl Archive {
         highest.unwrap_or(0).saturating_add(1)
     }
 
-    /// How many generations the last run kept, so that a run without `--keep` erases none.
-    pub(in crate::tools) fn keep(&self) -> Result<usize, ArchiveError> {
-        let last = self.last_intact_head()?;
-        Ok(last.map_or(self.earlier.len() + 1, |last| last.keep.max(1)))
-    }
-
     /// Whether the last run compressed, so that a run without a flag does the same. Without an
     /// intact manifest, as after an interrupted first run, the files show it.
     pub(in crate::tools) fn compresses(&self) -> Result<bool, ArchiveError> {
@@ -93,7 +93,7 @@ impl Archive {
     }
 
     /// The newest manifest that can be read, perhaps without its partitions.
-    fn last_intact_head(&self) -> Result<Option<Manifest>, ArchiveError> {
+    pub(super) fn last_intact_head(&self) -> Result<Option<Manifest>, ArchiveError> {
         for generation in self.generations() {
             match generation.map_or_else(|| self.head(), |name| self.manifest(Some(name))) {
                 Err(error) if error.is_damage() => {}
@@ -106,9 +106,15 @@ impl Archive {
     /// The generations that are no longer kept once `next` is committed, the newest first.
     pub(in crate::tools) fn replaced_by(&self, next: &Manifest) -> Vec<Generation> {
         let mut known = self.latest_name.iter().chain(&self.earlier).cloned();
-        let interim = self.is_latest_interim().then(|| known.next()).flatten();
-        let surplus = known.skip(next.keep.saturating_sub(1));
+        let is_interim = self.is_latest_interim() && next.keep != Keep::Daily;
+        let interim = is_interim.then(|| known.next()).flatten();
+        let surplus = next.take_surplus(&mut known.collect());
         interim.into_iter().chain(surplus).collect()
+    }
+
+    /// The number of its generations, without a latest one that cannot be read.
+    pub(in crate::tools) fn count(&self) -> usize {
+        usize::from(self.latest_name.is_some()) + self.earlier.len()
     }
 
     /// Makes this the latest generation. Its chunks must be durable, and its snapshot too unless
@@ -122,8 +128,8 @@ impl Archive {
             self.store
                 .write(&snapshot_name(&manifest.metadata), snapshot)?;
         }
-        if let (Some(name), Some(text), 2..) = (&self.latest_name, &self.latest, manifest.keep)
-            && !self.is_latest_interim()
+        if let (Some(name), Some(text)) = (&self.latest_name, &self.latest)
+            && !self.replaced_by(manifest).contains(name)
         {
             self.store.write(&name.file(), text)?;
         }

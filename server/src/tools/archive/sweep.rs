@@ -6,6 +6,7 @@ use std::fs::{File, TryLockError};
 use biplane_wire::GroupId;
 
 use super::generations::{self, Generation};
+use super::retention::Keep;
 use super::{
     Archive, ArchiveError, MESSAGES, METADATA, Manifest, SNAPSHOT, chunk, snapshot_name, superseded,
 };
@@ -38,13 +39,14 @@ impl Archive {
         sweep: Sweep,
         must_end: &dyn Fn() -> bool,
     ) -> Result<(), ArchiveError> {
-        let has_added = latest.keep > 1 && !self.is_latest_interim();
-        if sweep == Sweep::Later && self.earlier.len() + usize::from(has_added) < latest.keep {
+        let is_earlier = |name: &Generation| Some(name) != self.latest_name.as_ref();
+        if sweep == Sweep::Later && !self.replaced_by(latest).iter().any(is_earlier) {
             return Ok(());
         }
         let mut kept = Generation::list(&*self.store)?;
-        let keeps_fewer = kept.len() > latest.keep;
-        self.remove_surplus(&mut kept, latest.keep)?;
+        let surplus = latest.take_surplus(&mut kept);
+        self.remove_manifests(&surplus)?;
+        let keeps_fewer = surplus.len() > 1;
         let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
         let is_due = match sweep {
             Sweep::Periodic => latest.number.is_multiple_of(period) || keeps_fewer,
@@ -83,17 +85,35 @@ impl Archive {
         Ok(steps.try_for_each(|names| self.store.remove(names))?)
     }
 
-    /// For a run that has found the store full: removes all but the newest `keep` generations and
-    /// the files that the run can reuse. The superseded generations go too.
+    /// For a run that has found the store full: removes and returns the generations beyond `keep`.
+    /// With `is_still_full`, the default also gives up its oldest one. The latest always stays, and
+    /// all do if it is damaged.
+    pub(in crate::tools) fn give_up_generations(
+        &mut self,
+        keep: Keep,
+        is_still_full: bool,
+    ) -> Result<Vec<Generation>, ArchiveError> {
+        let latest = match self.read(None) {
+            Err(error) if error.is_damage() => return Ok(Vec::new()),
+            read => Manifest { keep, ..read?.0 },
+        };
+        let mut surplus = latest.take_surplus(&mut self.earlier);
+        if is_still_full && keep == Keep::Daily {
+            surplus.extend(self.earlier.pop());
+        }
+        self.remove_manifests(&surplus)?;
+        Ok(surplus)
+    }
+
+    /// For a run that has found the store full: removes the superseded generations, and the files
+    /// that no other one names and that the run cannot reuse.
     pub(in crate::tools) fn free_space(
         &self,
-        keep: usize,
         reusable: &BTreeSet<String>,
     ) -> Result<(), ArchiveError> {
         let mut unused = &self.removable()? - reusable;
-        let mut kept = self.earlier.clone();
         match self.read(None) {
-            Ok(_) => self.remove_surplus(&mut kept, keep)?,
+            Ok(_) => {}
             // The snapshots stay, because the next run compares the cluster with them.
             Err(error) if error.is_damage() => unused.retain(|name| !name.ends_with(SNAPSHOT)),
             Err(error) => return Err(error),
@@ -101,7 +121,7 @@ impl Archive {
         if let Ok(latest) = self.manifest(None) {
             spare(&latest, &mut unused);
         }
-        for generation in &kept {
+        for generation in &self.earlier {
             spare(&self.earlier_manifest(generation)?, &mut unused);
         }
         let (manifests, files): (Vec<_>, Vec<_>) = unused
@@ -125,10 +145,8 @@ impl Archive {
         folder.is_some_and(|folder| matches!(folder.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
-    /// `keep` counts the latest generation, which is not among the `earlier` ones.
-    fn remove_surplus(&self, earlier: &mut Vec<Generation>, keep: usize) -> Result<(), StoreError> {
-        let surplus = earlier.split_off(earlier.len().min(keep - 1));
-        let files: Vec<String> = surplus.iter().map(Generation::file).collect();
+    fn remove_manifests(&self, generations: &[Generation]) -> Result<(), StoreError> {
+        let files: Vec<String> = generations.iter().map(Generation::file).collect();
         self.store.remove(&files)
     }
 

@@ -129,9 +129,9 @@ impl Feed<'_> {
         if effort == Effort::Light && !is_frozen && self.confirm_last(client)? {
             return Ok(());
         }
-        let archive = Archive::over(self.location, &*self.store, Access::Write)?;
+        let mut archive = Archive::over(self.location, &*self.store, Access::Write)?;
         let watch = FreezeWatch::new(client);
-        let outcome = run::run(client, &archive, &self.plan(effort), &watch)?;
+        let outcome = run::run(client, &mut archive, &self.plan(effort), &watch)?;
         if self.last.is_none() || outcome.manifest.is_final() {
             report::in_full(&outcome, self.location, self.args.format)
         } else {
@@ -169,7 +169,7 @@ impl Feed<'_> {
     fn sweep_after(&mut self, outcome: &Outcome, effort: Effort) -> Sweep {
         let manifest = &outcome.manifest;
         let parts = manifest.partitions.values();
-        let named = manifest.keep * parts.map(|part| part.chunks.len()).sum::<usize>();
+        let named = outcome.kept * parts.map(|part| part.chunks.len()).sum::<usize>();
         self.files_dropped
             .insert(manifest.number - 1, outcome.files_dropped);
         let is_readable = |number: &u64| manifest.superseded.contains_key(number);

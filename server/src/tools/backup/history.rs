@@ -13,12 +13,14 @@ use biplane_wire::GroupId;
 use super::client::Client;
 use super::{BackupError, incarnations};
 use crate::core::export::{Incarnation, PrimaryState};
+use crate::tools::archive::generations::Generation;
 use crate::tools::archive::{self, Archive, Manifest, Part};
 use crate::tools::words;
 
 /// The last run that can be read.
 #[derive(Default)]
 pub(super) struct Earlier {
+    name: Option<Generation>,
     pub(super) began_at: u64,
     /// The run's metadata snapshot, with its hash.
     pub(super) snapshot: Option<(String, Snapshot)>,
@@ -36,6 +38,16 @@ impl Earlier {
         let then = then.filter(|_| self.continued.contains(partition));
         let then = then.unwrap_or(&unused);
         (then.end, &then.offsets) != (now.end, &now.offsets)
+    }
+
+    /// The name of its generation, if one of its partitions has since been deleted or purged.
+    pub(super) fn name_if_removed_from(&self, current: &[Incarnation]) -> Option<&Generation> {
+        let (_, then) = self.snapshot.as_ref()?;
+        let current = BTreeSet::from_iter(current);
+        let has_all = incarnations(&then.state)
+            .iter()
+            .all(|it| current.contains(it));
+        self.name.as_ref().filter(|_| !has_all)
     }
 
     pub(super) fn read(
@@ -59,6 +71,7 @@ impl Earlier {
         let earlier = match intact {
             None => Self::default(),
             Some((old, then)) if replace => Self {
+                name: Some(old.generation()),
                 began_at: old.began_at,
                 snapshot: Some((old.metadata, then)),
                 parts: old.partitions,
@@ -73,6 +86,7 @@ impl Earlier {
                     return Err(other_cluster(archive, &old));
                 }
                 Self {
+                    name: Some(old.generation()),
                     parts: old.partitions,
                     continued: incarnations(&then.state).into_iter().collect(),
                     restores: old.restores,

@@ -11,6 +11,13 @@ use crate::tools::store::{Access, Location};
 use crate::tools::terminal::Format;
 use crate::tools::words;
 
+/// What later runs have found out about a generation.
+#[derive(Clone, Copy)]
+struct Later {
+    is_still_frozen: bool,
+    has_removal: bool,
+}
+
 /// Prints every readable generation, and then fails if any was unreadable.
 pub(super) fn list(
     location: &Location,
@@ -18,11 +25,11 @@ pub(super) fn list(
     format: Format,
 ) -> Result<(), BackupError> {
     let mut rows = Vec::new();
-    let listed = for_each(location, timeout, &mut |manifest, is_still_frozen| {
+    let listed = for_each(location, timeout, &mut |manifest, later| {
         if format.json {
-            rows.push(to_json(manifest, is_still_frozen));
+            rows.push(to_json(manifest, later));
         } else {
-            show(manifest, is_still_frozen);
+            show(manifest, later);
         }
     });
     if listed.is_ok() || !rows.is_empty() {
@@ -31,25 +38,33 @@ pub(super) fn list(
     listed
 }
 
-/// Calls `visit` with each readable generation, and with whether its freeze still holds.
+/// Calls `visit` with each readable generation.
 fn for_each(
     location: &Location,
     timeout: Duration,
-    visit: &mut dyn FnMut(&Manifest, bool),
+    visit: &mut dyn FnMut(&Manifest, Later),
 ) -> Result<(), BackupError> {
     if let Some(standby) = StandbyReader::open(location, None, Finished::AsGeneration)? {
-        visit(standby.manifest(), standby.is_final());
+        let later = Later {
+            is_still_frozen: standby.is_final(),
+            has_removal: false,
+        };
+        visit(standby.manifest(), later);
         return Ok(());
     }
     let archive = Archive::open(location, Access::List, timeout)?;
     let mut failure = None;
-    // The freeze of the newest generation that can be read.
-    let mut last_freeze = None;
+    // The newest generation that can be read.
+    let mut newest = None;
     for generation in archive.generations() {
         match archive.manifest(generation) {
             Ok(manifest) => {
-                let last = last_freeze.get_or_insert_with(|| manifest.freeze.clone());
-                visit(&manifest, manifest.freeze == *last);
+                let newest = newest.get_or_insert_with(|| manifest.clone());
+                let later = Later {
+                    is_still_frozen: manifest.freeze == newest.freeze,
+                    has_removal: newest.is_before_removal(&manifest.generation()),
+                };
+                visit(&manifest, later);
             }
             Err(ArchiveError::Removed(..)) => {}
             Err(error) if error.is_damage() => {
@@ -63,13 +78,14 @@ fn for_each(
     failure.map_or(Ok(()), |error| Err(error.into()))
 }
 
-fn to_json(manifest: &Manifest, is_still_frozen: bool) -> Value {
+fn to_json(manifest: &Manifest, later: Later) -> Value {
     json!({
         "cluster": manifest.cluster,
         "generation": manifest.generation().to_string(),
         "began_at": manifest.began_at,
-        "final": manifest.is_final() && is_still_frozen,
-        "freeze_undone": manifest.is_final() && !is_still_frozen,
+        "final": manifest.is_final() && later.is_still_frozen,
+        "freeze_undone": manifest.is_final() && !later.is_still_frozen,
+        "before_removal": later.has_removal,
         "messages": manifest.messages(),
         "bytes": manifest.bytes(),
         "stored_bytes": manifest.stored_bytes(),
@@ -77,8 +93,8 @@ fn to_json(manifest: &Manifest, is_still_frozen: bool) -> Value {
     })
 }
 
-fn show(manifest: &Manifest, is_still_frozen: bool) {
-    let mark = match (manifest.is_final(), is_still_frozen) {
+fn show(manifest: &Manifest, later: Later) {
+    let mark = match (manifest.is_final(), later.is_still_frozen) {
         (false, _) => "",
         (true, true) => ", final",
         (true, false) => ", its freeze was undone",
@@ -88,8 +104,13 @@ fn show(manifest: &Manifest, is_still_frozen: bool) {
     } else {
         String::new()
     };
+    let removal = if later.has_removal {
+        ", before a deletion or purge"
+    } else {
+        ""
+    };
     words::say(format_args!(
-        "{}  {}  cluster {:?}, {}, {}{stored}{mark}",
+        "{}  {}  cluster {:?}, {}, {}{stored}{removal}{mark}",
         manifest.generation(),
         words::time(manifest.began_at),
         manifest.cluster,

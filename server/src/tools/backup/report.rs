@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::run::Outcome;
 use crate::tools::archive::Manifest;
+use crate::tools::archive::retention::{DAYS, Keep};
 use crate::tools::store::Location;
 use crate::tools::terminal::Format;
 use crate::tools::words;
@@ -27,8 +28,11 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
     lines.extend(compression(manifest));
     let name = manifest.generation();
     lines.push(match manifest.keep {
-        0 | 1 => format!("It is generation {name}; no other is kept."),
-        keep => format!("It is generation {name}; the newest {keep} are kept."),
+        Keep::Daily => {
+            format!("It is generation {name}; the latest of each of the last {DAYS} days is kept.")
+        }
+        Keep::Newest(1) => format!("It is generation {name}; no other is kept."),
+        Keep::Newest(keep) => format!("It is generation {name}; the newest {keep} are kept."),
     });
     if manifest.is_final() {
         lines.push(format!(
@@ -37,11 +41,19 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
         ));
     }
     // Other names come last, because scripts take the first one for that of this run.
+    lines.extend(before_removal(outcome));
     if !outcome.replaced.is_empty() {
         let names = replaced(outcome).join(", ");
         lines.push(format!("Deleted from the backup: {names}."));
     }
     format.show(&to_json(outcome, location), lines);
+}
+
+fn before_removal(outcome: &Outcome) -> Option<String> {
+    let name = outcome.before_removal.as_ref()?;
+    Some(format!(
+        "Kept for {DAYS} days, as the last one before a deletion or purge: {name}."
+    ))
 }
 
 fn compression(manifest: &Manifest) -> Option<String> {
@@ -68,7 +80,10 @@ pub(super) fn in_brief(outcome: &Outcome, location: &Location, format: Format) {
         content(outcome),
         copied(outcome)
     );
-    format.show(&to_json(outcome, location), [line]);
+    format.show(
+        &to_json(outcome, location),
+        [line].into_iter().chain(before_removal(outcome)),
+    );
 }
 
 fn to_json(outcome: &Outcome, location: &Location) -> Value {
@@ -86,7 +101,11 @@ fn to_json(outcome: &Outcome, location: &Location) -> Value {
         "compress": manifest.compresses,
         "copied_bytes": outcome.message_bytes_copied,
         "changes": outcome.changes,
-        "keep": manifest.keep.max(1),
+        "keep": match manifest.keep {
+            Keep::Daily => outcome.kept,
+            Keep::Newest(keep) => keep,
+        },
+        "keep_days": (manifest.keep == Keep::Daily).then_some(DAYS),
         "deleted_generations": replaced(outcome),
     })
 }

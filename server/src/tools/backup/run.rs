@@ -16,6 +16,7 @@ use crate::core::export::Incarnation;
 use crate::core::freeze::UNREADABLE_ID;
 use crate::driver::os::clock;
 use crate::tools::archive::generations::Generation;
+use crate::tools::archive::retention::{BeforeRemovals, Keep};
 use crate::tools::archive::superseded::Superseded;
 use crate::tools::archive::sweep::Sweep;
 use crate::tools::archive::{Archive, ArchiveError, Manifest, Part};
@@ -33,7 +34,7 @@ type StartProgress = fn(&'static str, u64, fn(u64) -> String) -> Progress;
 /// What a run is asked to do.
 pub(super) struct Plan {
     pub(super) replace: bool,
-    pub(super) keep: Option<usize>,
+    pub(super) keep: Option<Keep>,
     /// Whether new chunks are compressed; `None` for the choice of the last run.
     pub(super) compress: Option<bool>,
     pub(super) checks: Checks,
@@ -48,7 +49,7 @@ impl Plan {
     pub(super) fn single(args: &BackupArgs) -> Self {
         Self {
             replace: args.replace,
-            keep: args.keep.map(usize::from),
+            keep: args.keep,
             compress: (args.compress || args.no_compress).then_some(args.compress),
             checks: match (args.quick, args.check_all) {
                 (true, _) => Checks::Lengths,
@@ -59,6 +60,10 @@ impl Plan {
             start_progress: Progress::start,
             is_feed: args.every.is_some(),
         }
+    }
+
+    pub(super) fn keep(&self, archive: &Archive) -> Result<Keep, ArchiveError> {
+        self.keep.map_or_else(|| archive.keep(), Ok)
     }
 
     pub(super) fn compresses(&self, archive: &Archive) -> Result<bool, ArchiveError> {
@@ -76,6 +81,10 @@ pub(super) struct Outcome {
     pub(super) changes: Option<Vec<Change>>,
     /// The generations that the backup had before this run, and no longer keeps.
     pub(super) replaced: Vec<Generation>,
+    /// The number of generations that it keeps, this one included.
+    pub(super) kept: usize,
+    /// The last generation, if it stays because this run has found a deletion or a purge.
+    pub(super) before_removal: Option<Generation>,
     /// Files that the last generation named, and this one does not.
     pub(super) files_dropped: usize,
 }
@@ -103,23 +112,32 @@ struct Content {
     parts: BTreeMap<Incarnation, Part>,
 }
 
+/// In a full store it frees space, and tries again for as long as it gives up generations.
 pub(super) fn run(
     client: &Client,
-    archive: &Archive,
+    archive: &mut Archive,
     plan: &Plan,
     watch: &FreezeWatch<'_>,
 ) -> Result<Outcome, BackupError> {
-    match attempt(client, archive, plan, watch) {
-        Err(BackupError::Store(error)) if error.is_full() => {
-            space::free(client, archive, plan)?;
-            let frugal = Plan {
-                effort: Effort::SpaceSaving,
-                ..*plan
-            };
-            attempt(client, archive, &frugal, watch)
+    let frugal = Plan {
+        effort: Effort::SpaceSaving,
+        ..*plan
+    };
+    let mut given_up = Vec::new();
+    let mut is_still_full = false;
+    let mut result = attempt(client, archive, plan, watch);
+    while matches!(&result, Err(BackupError::Store(error)) if error.is_full()) {
+        let names = space::free(client, archive, plan, is_still_full)?;
+        if is_still_full && names.is_empty() {
+            break;
         }
-        outcome => outcome,
+        given_up.splice(..0, names);
+        is_still_full = true;
+        result = attempt(client, archive, &frugal, watch);
     }
+    let mut outcome = result?;
+    outcome.replaced.append(&mut given_up);
+    Ok(outcome)
 }
 
 fn attempt(
@@ -129,7 +147,7 @@ fn attempt(
     watch: &FreezeWatch<'_>,
 ) -> Result<Outcome, BackupError> {
     let began_at = clock::wall_micros();
-    let keep = plan.keep.map_or_else(|| archive.keep(), Ok)?;
+    let keep = plan.keep(archive)?;
     let freeze = client.freeze();
     let (payload, snapshot) = client.metadata()?;
     let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
@@ -169,11 +187,18 @@ fn attempt(
     let same_snapshot = earlier.snapshot.as_ref().filter(|(_, then)| {
         plan.effort == Effort::Light && (then.op, &then.state) == (snapshot.op, &snapshot.state)
     });
+    let before_removal = earlier
+        .name_if_removed_from(&current)
+        .filter(|_| keep == Keep::Daily);
     let mut manifest = Manifest {
         cluster: client.cluster().to_owned(),
         began_at,
         number: archive.next_number(),
         keep,
+        before_removals: match keep {
+            Keep::Daily => archive.next_before_removals(before_removal, began_at)?,
+            Keep::Newest(_) => BeforeRemovals::new(),
+        },
         compresses: copier.compresses,
         key_fingerprint: client.keys().latest(),
         used_keys: client.keys(),
@@ -208,15 +233,17 @@ fn attempt(
         && plan.checks != Checks::All
         && !plan.replace;
     let same_freeze = may_stay.then(|| latest_of_same_freeze(archive, &manifest));
-    let replaced = match same_freeze.flatten() {
+    let (replaced, kept) = match same_freeze.flatten() {
         Some(latest) => {
             manifest = latest;
             changes = Some(Vec::new());
-            Vec::new()
+            (Vec::new(), archive.count())
         }
         None => {
             archive.commit(&manifest, same_snapshot.is_none().then_some(&payload[..]))?;
-            archive.replaced_by(&manifest)
+            let replaced = archive.replaced_by(&manifest);
+            let kept = archive.count() + 1 - replaced.len();
+            (replaced, kept)
         }
     };
     client.announce_completion();
@@ -228,6 +255,8 @@ fn attempt(
         manifest,
         changes,
         replaced,
+        kept,
+        before_removal: before_removal.cloned(),
     })
 }
 

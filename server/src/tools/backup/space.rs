@@ -9,12 +9,19 @@ use super::history::Earlier;
 use super::run::Plan;
 use super::{BackupError, incarnations};
 use crate::tools::archive::chunk::Chunk;
+use crate::tools::archive::generations::Generation;
 use crate::tools::archive::{self, Archive};
 use crate::tools::words;
 
 /// Removes what no kept generation names and a run cannot reuse. It removes nothing unless the
-/// cluster continues the backup.
-pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<(), BackupError> {
+/// cluster continues the backup. `is_still_full` says that an earlier call has not sufficed.
+/// Returns the generations that it has given up.
+pub(super) fn free(
+    client: &Client,
+    archive: &mut Archive,
+    plan: &Plan,
+    is_still_full: bool,
+) -> Result<Vec<Generation>, BackupError> {
     let (_, snapshot) = client.metadata()?;
     let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
     let stored = archive.chunks()?;
@@ -59,12 +66,18 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
             }
         }
     }
-    let keep = plan.keep.map_or_else(|| archive.keep(), Ok)?;
-    match archive.free_space(keep, &reusable) {
+    let given_up = archive.give_up_generations(plan.keep(archive)?, is_still_full)?;
+    // The run may still fail, and then prints no report.
+    for name in &given_up {
+        words::complain(format_args!(
+            "the store is full, so generation {name} was deleted"
+        ));
+    }
+    match archive.free_space(&reusable) {
         Err(error) if error.is_damage() => {
             words::complain(format_args!("files of an earlier run remain: {error}"));
-            Ok(())
         }
-        freed => Ok(freed?),
+        freed => freed?,
     }
+    Ok(given_up)
 }
