@@ -101,7 +101,8 @@ struct InFlight {
 /// Lets the small synced writes of all partitions share syncs, on a node without peers.
 ///
 /// The host gives it every disk request of its planes, in order, and passes its answers back.
-/// Before the host creates it, a [`CommitReplay`] must have applied what the last process left.
+/// Before the host creates it, a [`CommitReplay`] must have applied what the last process left,
+/// or the host passes it to [`Self::take_over`].
 #[derive(Debug)]
 pub struct SharedCommits {
     redo: Redo,
@@ -132,7 +133,7 @@ impl SharedCommits {
         for (folder, commits) in KeptCommits::read_applicable(disk) {
             let runs = &mut options.runs_of_kept_commits;
             runs.insert(folder.clone(), commits.run_id);
-            redo.resume_kept(folder, &commits);
+            redo.resume_kept(folder, commits.run_id, &commits.writes);
         }
         Self {
             redo,
@@ -143,6 +144,24 @@ impl SharedCommits {
             answers: VecDeque::new(),
             is_closed: false,
         }
+    }
+
+    /// Takes over a replay that the start could not finish, as on a full disk. Its writes become
+    /// pending again, and the old redo files stay until all of them are written back or kept. Call
+    /// it before a plane starts with `options`.
+    ///
+    /// # Panics
+    ///
+    /// Unless the replay [allows that](CommitReplay::can_be_taken_over).
+    pub fn take_over(&mut self, replay: CommitReplay, options: &mut RecoveryOptions) {
+        assert!(replay.can_be_taken_over());
+        for partition in replay.folders {
+            let (folder, run_id) = (partition.folder, partition.commits.run_id);
+            options.runs_of_kept_commits.insert(folder.clone(), run_id);
+            let writes = partition.writes.unwrap_or_default();
+            self.redo.resume_kept(folder, run_id, &writes);
+        }
+        self.redo.inherit_files();
     }
 
     /// Takes a request of a plane. Call [`Self::flush`] after all that have arrived together.

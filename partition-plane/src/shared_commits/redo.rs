@@ -113,7 +113,7 @@ pub(super) struct Redo {
     epoch_ticks_max: u64,
     /// The pending writes of the previous epoch.
     retiring: Writes,
-    /// The pending writes that only the files of kept commits have.
+    /// The pending writes that only the files of kept commits have, or inherited redo files.
     kept: Writes,
     /// The partition folders that may have such a file, each with the run that made its writes.
     kept_folders: BTreeMap<DiskPath, u32>,
@@ -184,8 +184,8 @@ impl Redo {
     }
 
     /// Takes over the kept commits of an earlier run, and so tries to write them back.
-    pub(super) fn resume_kept(&mut self, folder: DiskPath, commits: &KeptCommits) {
-        for write in &commits.writes {
+    pub(super) fn resume_kept(&mut self, folder: DiskPath, run_id: u32, writes: &[DiskOp]) {
+        for write in writes {
             if let DiskOp::Write {
                 path, offset, data, ..
             } = write
@@ -193,7 +193,16 @@ impl Redo {
                 self.kept.put_chunks(path, *offset, data);
             }
         }
-        self.kept_folders.insert(folder, commits.run_id);
+        self.kept_folders.insert(folder, run_id);
+    }
+
+    /// Takes over the redo files of an earlier run, whose writes are all among the kept ones, and
+    /// begins to give them up.
+    pub(super) fn inherit_files(&mut self) {
+        self.may_have_files = true;
+        self.may_have_batches = true;
+        self.are_kept_files_stale = true;
+        self.phase = Phase::Draining;
     }
 
     pub(super) fn has_kept_commits(&self) -> bool {

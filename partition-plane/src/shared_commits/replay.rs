@@ -38,7 +38,7 @@ pub struct FolderReplay {
     /// Whether the partition has to apply them itself, because it has older kept commits or must
     /// learn of a loss.
     must_keep: bool,
-    commits: KeptCommits,
+    pub(super) commits: KeptCommits,
 }
 
 impl FolderReplay {
@@ -127,6 +127,14 @@ impl CommitReplay {
             is_incomplete: content.is_incomplete,
             damaged: content.damaged,
         }))
+    }
+
+    /// Whether [`SharedCommits`](super::SharedCommits) can finish the work while the
+    /// node runs. It cannot if a partition has to find its commits in a file when it opens.
+    #[must_use]
+    pub fn can_be_taken_over(&self) -> bool {
+        let is_applicable = |it: &FolderReplay| it.writes.is_some() && !it.commits.is_incomplete;
+        !self.is_incomplete && self.folders.iter().all(is_applicable)
     }
 
     /// Returns the writes of all folders, for a reader that changes nothing.

@@ -72,8 +72,9 @@ impl Core {
         // files whose loss must be reported.
         let mut lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
         if nodes == 1 {
-            lost_files.extend(shared_commits::replay(folder)?);
-            let has_folder = shared_commits::create_folder(folder);
+            lost_files.extend(shared_commits::replay(folder, &mut setup)?);
+            let has_folder =
+                setup.unfinished_replay.is_some() || shared_commits::create_folder(folder);
             setup.shares_commits = has_folder && setup.overwrites_in_place;
         }
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;

@@ -91,10 +91,16 @@ impl Core {
             let files = replay.file_count();
             info!(files, "replaying the redo files");
         }
-        boot::check_replayed(disk)?;
+        if setup.unfinished_replay.is_none() {
+            boot::check_replayed(disk)?;
+        }
         let mut disk_out = Vec::new();
         let commit = if setup.shares_commits {
-            let commits = SharedCommits::open(&setup.commit, &mut setup.partition_options, disk);
+            let options = &mut setup.partition_options;
+            let mut commits = SharedCommits::open(&setup.commit, options, disk);
+            if let Some(replay) = setup.unfinished_replay {
+                commits.take_over(replay, options);
+            }
             Commit::SingleNode(Box::new(commits))
         } else {
             let mut commit = GroupCommit::open(setup.commit, replay, &mut disk_out);

@@ -49,6 +49,8 @@ pub struct Setup {
     pub(crate) overwrites_in_place: bool,
     /// Whether the node uses shared commits. Only `Core::boot`, which replays them, sets it.
     pub(super) shares_commits: bool,
+    /// The commits of the last run, if `Core::boot` could neither apply nor save them.
+    pub(super) unfinished_replay: Option<partition::CommitReplay>,
     /// The disk space that the driver releases when the disk is full.
     pub(crate) reserve_bytes: u64,
     /// The number of shards among which the partitions are divided, 1 to
@@ -199,6 +201,7 @@ impl Setup {
             commit: GroupCommitConfig::new(salt),
             overwrites_in_place: true,
             shares_commits: false,
+            unfinished_replay: None,
             reserve_bytes: u64::MAX,
             shards: 1,
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,

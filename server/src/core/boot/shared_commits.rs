@@ -1,20 +1,25 @@
 //! Applies the commits that a crash of a node without peers has left in its redo files.
 //!
 //! The partition plane plans the work. A folder that cannot take its commits does not keep the node
-//! from starting: they are saved, and its partition applies them when it opens.
+//! from starting: they are saved, and its partition applies them when it opens. If the disk has no
+//! space to save them either, the redo files stay, and the running node finishes the work.
 
 use biplane_journal::{DiskOp, DiskPath};
 use biplane_partition_plane::{CommitReplay, FolderReplay};
 use tracing::{error, info, warn};
 
 use super::folder::{self, FileError, Folder};
+use crate::core::Setup;
 
 /// From this many partitions on, a sync of the whole file system is quicker than their own syncs.
 const SHARED_SYNC_PARTITIONS_MIN: usize = 32;
 
-/// Applies the commits and removes the redo files. Returns the files whose damage may have cost
-/// acknowledged writes.
-pub(super) fn replay(folder: &mut dyn Folder) -> Result<Vec<DiskPath>, FileError> {
+/// Applies the commits and removes the redo files, or leaves that work in `setup`. Returns the
+/// files whose damage may have cost acknowledged writes.
+pub(super) fn replay(
+    folder: &mut dyn Folder,
+    setup: &mut Setup,
+) -> Result<Vec<DiskPath>, FileError> {
     let stopped_cleanly = folder::read(folder, super::CLEAN_STOP)?.is_some();
     let Some(replay) = CommitReplay::read(folder.view(), stopped_cleanly)? else {
         return Ok(Vec::new());
@@ -32,6 +37,22 @@ pub(super) fn replay(folder: &mut dyn Folder) -> Result<Vec<DiskPath>, FileError
             "replaying the redo files"
         );
     }
+    match apply_or_keep(&replay, folder) {
+        Err(error) if setup.overwrites_in_place && replay.can_be_taken_over() => {
+            warn!(%error, "the redo files stay until their writes can be stored");
+            setup.unfinished_replay = Some(replay);
+            return Ok(Vec::new());
+        }
+        stored => stored?,
+    }
+    for step in replay.removal {
+        folder::execute(folder, step)?;
+    }
+    let lost = replay.damaged.into_iter();
+    Ok(lost.filter(|_| replay.is_incomplete).collect())
+}
+
+fn apply_or_keep(replay: &CommitReplay, folder: &mut dyn Folder) -> Result<(), FileError> {
     let mut written = Vec::new();
     for partition in &replay.folders {
         match partition.apply() {
@@ -49,11 +70,7 @@ pub(super) fn replay(folder: &mut dyn Folder) -> Result<Vec<DiskPath>, FileError
             keep(partition, folder)?;
         }
     }
-    for step in replay.removal {
-        folder::execute(folder, step)?;
-    }
-    let lost = replay.damaged.into_iter();
-    Ok(lost.filter(|_| replay.is_incomplete).collect())
+    Ok(())
 }
 
 /// Creates the folder of the redo files, and returns whether it exists.
@@ -74,10 +91,12 @@ fn try_all(ops: &[DiskOp], folder: &mut dyn Folder) -> bool {
 }
 
 fn keep(partition: &FolderReplay, folder: &mut dyn Folder) -> Result<(), FileError> {
+    for step in partition.keep() {
+        folder::execute(folder, step)?;
+    }
     if partition.has_writes() {
         let folder = &partition.folder;
         warn!(%folder, "writes of the redo files are saved in kept-writes/");
     }
-    let mut steps = partition.keep().into_iter();
-    steps.try_for_each(|step| folder::execute(folder, step))
+    Ok(())
 }

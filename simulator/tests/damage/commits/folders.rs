@@ -182,6 +182,23 @@ fn a_partition_with_kept_commits_serves_after_a_restart_and_is_never_recorded_as
 }
 
 #[test]
+fn commits_wait_in_the_redo_files_of_a_full_disk_without_its_reserve() {
+    let (mut node, _) = crashed();
+    node.play().fill_disk_and_reserve(0);
+    for _ in 0..2 {
+        node.play().crash(0, CrashMode::LoseAll);
+        assert_eq!(node.start(), Ok(false), "the disk is full");
+        assert!(node.play().is_running(0) && has_pending_commits(&mut node));
+        let served = node.client.read(0);
+        node.compare(&served).unwrap();
+    }
+    node.play().fill_disk(0, false);
+    perform(&mut node, &[Step::Wait(3_000)]);
+    assert!(!has_pending_commits(&mut node));
+    node.start_and_check().unwrap();
+}
+
+#[test]
 fn a_file_that_fails_its_write_back_keeps_its_commits_and_stops_no_other_partition() {
     let segment = DiskPath::new(&format!("{FOLDER}/{:020}.log", 0)).unwrap();
     for ending in [None, Some(Step::Purge(0)), Some(Step::Delete(0))] {
