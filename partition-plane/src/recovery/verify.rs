@@ -112,9 +112,12 @@ fn verify_segment(
     // Recovery has found entries in that segment's index that are wrong, not merely unwritten.
     let has_wrong_entries =
         found.has_wrong_index_entries && segment.start == found.manifest.synced.start;
-    let is_unusable = !is_torn
-        && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
-        && !found.fixups.iter().any(is_rebuilt);
+    // A rebuilt index may have fewer entries than the first one, whose size the manifest still has
+    // after a crash. So a shorter file is judged by its entries.
+    let is_complete =
+        entries.len() as u64 == segment.index_size || !entries.is_empty() && !check.is_too_sparse;
+    let is_correct = is_complete && check.good_bytes() == Some(entries.len() as u64);
+    let is_unusable = !is_torn && !is_correct && !found.fixups.iter().any(is_rebuilt);
     if holes.is_empty() && (has_wrong_entries || is_unusable) {
         damage.push(Damage::of_file(spec.group, index.name().to_owned()));
     }

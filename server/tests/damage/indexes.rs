@@ -1,4 +1,6 @@
-//! A node whose active indexes a power cut has emptied.
+//! The indexes that power cuts leave.
+
+use std::fs;
 
 use super::{COUNT, Scene, TOPICS, edit};
 
@@ -24,4 +26,28 @@ fn a_segment_that_fills_behind_lost_index_entries_verifies() {
     scene.cluster.nodes.stop_all();
     let (code, text) = scene.verify(0);
     assert_eq!(code, Some(0), "{text}");
+}
+
+#[test]
+fn an_index_that_was_rebuilt_just_before_a_power_cut_verifies() {
+    let mut scene = Scene::new(1);
+    // Each send gets an entry, but a rebuilt index has only one for every 64 KiB.
+    scene.send_with(TOPICS[0], COUNT..COUNT + 60, |_| vec![1; 16 << 10]);
+    scene.cluster.nodes.stop_all();
+    let index = scene.segment(0, 0, 32).with_extension("index");
+    let table = scene.file(0, 0, "segments.table");
+    let (first_index, first_table) = (fs::read(&index).unwrap(), fs::read(&table).unwrap());
+    fs::remove_file(&index).unwrap();
+    scene.start();
+    let rebuilt = || fs::read(&index).map_err(|error| error.to_string());
+    let rebuilt = scene.cluster.nodes.wait("the index", |_| rebuilt());
+    assert!(rebuilt.len() < first_index.len());
+    scene.cluster.nodes.stop_all();
+    fs::write(&table, first_table).unwrap();
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(0), "{text}");
+
+    fs::write(&index, &rebuilt[..2 * 24]).unwrap();
+    let (code, text) = scene.verify(0);
+    assert!(code == Some(3) && text.contains("32.index"), "{text}");
 }
