@@ -26,6 +26,7 @@ mod staging;
 pub(crate) mod tail_log;
 pub(crate) mod torn_folders;
 mod torn_index;
+mod torn_writes;
 pub mod unreadable;
 mod verify;
 

@@ -9,6 +9,7 @@ mod indexes;
 mod root_user;
 mod scrub;
 mod small_files;
+mod torn_writes;
 
 use std::fs;
 use std::ops::Range;

@@ -9,7 +9,6 @@
 //! messages are missing between it and the next segment.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -28,15 +27,15 @@ use crate::format::walk::{Hole, IndexCheck, Walk};
 const ESTIMATE_BYTES_MAX: u64 = 2 << 30;
 
 /// What the segment manifest and the prepare log say about the segments.
-struct SyncEvidence {
+pub(super) struct SyncEvidence {
     /// Whether `segments.end` exists. A folder from an older version, or a restored one, has none.
-    exists: bool,
-    end: Option<EndRecord>,
+    pub(super) exists: bool,
+    pub(super) end: Option<EndRecord>,
     sealed: BTreeMap<u64, Segment>,
     /// Segments that start below this offset were completely synced.
     synced_below: u64,
     /// Whether the files have all writes of the last process, synced or not.
-    page_cache_survived: bool,
+    pub(super) page_cache_survived: bool,
     /// From this offset on the prepare log has every message, so it can be written again.
     logged_from: Option<u64>,
     /// The first offset of each run of gap batches for skipped offsets.
@@ -77,14 +76,7 @@ impl Folder<'_> {
                 let files = self.paths.segment(start);
                 let must_wait = |op: &mut DiskOp| is_emptied && files.contains(op.path());
                 let emptying = Vec::from_iter(found.fixups.extract_if(planned.., must_wait));
-                let names =
-                    |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
-                // Move the newest first, so that a crash in between leaves contiguous segments.
-                self.quarantine(
-                    RemovalReason::Torn,
-                    starts[at + 1..].iter().rev().flat_map(names),
-                    found,
-                )?;
+                self.remove_torn_segments(&starts[at + 1..], &evidence, found)?;
                 found.fixups.extend(emptying);
                 break;
             }
@@ -390,81 +382,8 @@ impl Folder<'_> {
         Ok((scanned.segment, scanned.sum))
     }
 
-    fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {
+    pub(super) fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {
         Ok(self.disk.len(&self.paths.index(start))?.unwrap_or(0) == 0)
-    }
-
-    /// Whether a defect in bytes that are not recorded as synced is a torn write.
-    fn is_torn(
-        &self,
-        (start, bytes, offset): &DefectLocation,
-        following: Option<u64>,
-        evidence: &SyncEvidence,
-        found: &Recovered,
-    ) -> Result<bool, Unreadable> {
-        if found.is_install_unfinished
-            || evidence.is_logged(*offset)
-            || self.is_unacknowledged(*offset, evidence)
-        {
-            return Ok(true);
-        }
-        if !evidence.exists && following.is_some() {
-            // Without `segments.end`, a full segment was synced before the next one received
-            // anything. So a defect before the last segment is damage.
-            return Ok(false);
-        }
-        let path = self.paths.log(*start);
-        Ok(evidence.exists && !evidence.page_cache_survived
-            || scan::looks_unwritten(self.disk, &path, bytes, false)?)
-    }
-
-    /// Whether no message from `offset` on was acknowledged or polled. A single node with a
-    /// `persisted` policy syncs `segments.end` before it does either.
-    fn is_unacknowledged(&self, offset: u64, evidence: &SyncEvidence) -> bool {
-        self.node.replica_count == 1
-            && self.spec.options.needs_prepare_log()
-            && evidence
-                .end
-                .as_ref()
-                .is_some_and(|end| end.written <= offset)
-    }
-
-    /// Plans to truncate a segment at a defect. If `is_last`, the defect may be an ordinary
-    /// incomplete last write, which is not reported.
-    fn truncate_at_defect(
-        &self,
-        (start, bytes, offset): &DefectLocation,
-        is_last: bool,
-        evidence: &SyncEvidence,
-        found: &mut Recovered,
-    ) -> Result<(), Unreadable> {
-        let path = self.paths.log(*start);
-        let is_logged = evidence.is_logged(*offset);
-        // The renames of an install share one sync, so a power cut may preserve only later ones.
-        let [staged, _] = self.paths.staged(*offset);
-        let is_rename_lost =
-            found.is_install_unfinished && bytes.is_empty() && self.disk.len(&staged)?.is_some();
-        let is_expected =
-            is_rename_lost || is_last && scan::looks_unwritten(self.disk, &path, bytes, true)?;
-        if !is_expected && !is_logged && !self.is_unacknowledged(*offset, evidence) {
-            found.add_quarantine_reason(format!("segment {start} is cut at offset {offset}"));
-            // The replica may have acknowledged these messages as durable, so it becomes amnesic.
-            found.is_amnesic |=
-                self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
-        }
-        if self.node.replica_count == 1 && evidence.end.is_none() && !self.has_no_index(*start)? {
-            found.lost_messages_end = Some(*offset);
-        }
-        if !bytes.is_empty() {
-            if !is_logged {
-                self.quarantine_copy(path.name(), bytes.clone(), found)?;
-            }
-            let group = self.spec.group;
-            let len = bytes.start;
-            tracing::info!(%group, %path, len, "truncating a torn write");
-            found.fixups.push(RemovalReason::Torn.truncate(path, len));
-        }
-        Ok(())
     }
 
     /// Detects lost messages from index entries beyond the end of the last segment. One such entry
@@ -570,11 +489,8 @@ impl Folder<'_> {
     }
 }
 
-/// The location of a defect: the start of its segment, its bytes, and its first offset.
-type DefectLocation = (u64, Range<u64>, u64);
-
 impl SyncEvidence {
-    fn is_logged(&self, offset: u64) -> bool {
+    pub(super) fn is_logged(&self, offset: u64) -> bool {
         self.logged_from.is_some_and(|from| from <= offset)
     }
 }
