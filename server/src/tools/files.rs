@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use biplane_wire::GroupId;
 
+use crate::driver::node::advice;
+
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
@@ -118,7 +120,21 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
 }
 
 pub(super) fn sync_dir(path: &Path) -> Result<(), FileError> {
-    File::open(path).and_then(|it| it.sync_all()).at(path)
+    let explain = |error: io::Error| {
+        if !advice::is_unsupported(error.raw_os_error()) {
+            return error;
+        }
+        let text = format!(
+            "its file system cannot sync a folder ({error}), so a crash could lose files that are \
+             reported as written. Use a local file system or NFS, or an S3 bucket for a backup"
+        );
+        io::Error::new(io::ErrorKind::Unsupported, text)
+    };
+    File::open(path)
+        .at(path)?
+        .sync_all()
+        .map_err(explain)
+        .at(path)
 }
 
 /// The names in a directory, sorted; none when it does not exist.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 use serde_json::json;
 
-use crate::backup::site::{STREAM, Site, assert_says};
+use crate::backup::site::{STREAM, Site, assert_says, ends_with, succeeds};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::shim::Shim;
 
@@ -56,5 +56,17 @@ fn a_file_system_that_cannot_sync_folders_is_told_from_a_failing_disk() {
         let log = site.cluster.log(0);
         assert_eq!(log.contains("is failing"), error == Errno::IO, "{log}");
         assert_eq!(log.contains("sync a folder"), error != Errno::IO, "{log}");
+    }
+}
+
+#[test]
+fn backup_and_restore_name_a_file_system_that_cannot_sync_folders() {
+    let (shim, site, target) = (Shim::new(), Site::with_topics(1), Site::new(1));
+    let backup = site.path("backup");
+    succeeds(&mut site.backup(&backup));
+    for mut command in [site.backup(&site.path("share")), target.restore(0, &backup)] {
+        command.envs(shim.variables());
+        command.env("SHIM_FOLDER_SYNCS", Errno::INVAL.raw_os_error().to_string());
+        assert_says(&ends_with(1, &mut command), "cannot sync a folder");
     }
 }

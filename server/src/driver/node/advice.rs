@@ -62,8 +62,16 @@ fn of_io(error: &io::Error) -> &'static str {
     }
 }
 
-/// Tells a file system that lacks an operation from a disk that fails.
 fn of_error_code(code: Option<i32>) -> &'static str {
+    if is_unsupported(code) {
+        UNSUPPORTED
+    } else {
+        DISK
+    }
+}
+
+/// Tells a file system that lacks an operation from a disk that fails.
+pub(crate) fn is_unsupported(code: Option<i32>) -> bool {
     // `fsync` answers `EINVAL` for a file that it does not support.
     let unsupported = [
         Errno::INVAL,
@@ -72,11 +80,7 @@ fn of_error_code(code: Option<i32>) -> &'static str {
         Errno::OPNOTSUPP,
         Errno::NOLCK,
     ];
-    if unsupported.iter().any(|it| Some(it.raw_os_error()) == code) {
-        UNSUPPORTED
-    } else {
-        DISK
-    }
+    unsupported.iter().any(|it| Some(it.raw_os_error()) == code)
 }
 
 fn of_disk(error: &DiskError) -> &'static str {
