@@ -150,10 +150,12 @@ fn a_dry_run_shows_the_plan_that_a_real_run_makes() {
     assert_eq!(site.state(), by_hand.state());
 
     // An omitted limit means none, and an omitted number of partitions or fixed option stays.
-    let shown = printed(site.apply("[streams.shop.topics.orders]", ""));
+    let shown = printed(site.apply("[streams.shop.topics.orders]", "--yes"));
     let expected = r#"alter topic "orders" in stream "shop"
   retention: 7d -> forever
   max_size: 100MB -> unlimited
+  ! retention is reset because the file omits it
+  ! max_size is reset because the file omits it
 keep group "billing" of topic "orders" in stream "shop", which is not in the file
 keep user "checkout", which is not in the file
 Made 1 change.
@@ -169,6 +171,31 @@ Made 1 change.
     );
     assert_fails(site.apply("[streams]", "--yes"), 0, "matches the file");
     assert_eq!(site.state(), by_hand.state());
+}
+
+#[test]
+fn a_change_that_follows_only_from_an_omitted_key_asks_first() {
+    let site = Site::start(1);
+    site.run("topic create s t --retention 30d --max-size 1GB --retention-mode strict");
+    let before = site.state();
+    let defaults = [
+        ("retention", "forever"),
+        ("max_size", "unlimited"),
+        ("retention_mode", "keep-unread"),
+    ];
+    let file_without = |omitted: &str| {
+        let given = defaults.iter().filter(|(key, _)| *key != omitted);
+        let lines = String::from_iter(given.map(|(key, value)| format!("{key} = {value:?}\n")));
+        format!("[streams.s.topics.t]\ngroups = [\"g\"]\n{lines}")
+    };
+    for (key, _) in defaults {
+        let refused = site.apply(file_without(key), "");
+        let risk = format!("! {key} is reset because the file omits it");
+        assert!(text(&refused).contains(&risk), "{}", text(&refused));
+        assert_fails(refused, 1, "pass --yes");
+    }
+    assert_eq!(site.state(), before);
+    assert_fails(site.apply(file_without(""), ""), 0, "Made 2 changes.");
 }
 
 #[test]
@@ -226,7 +253,7 @@ fn changes_that_lose_something_ask_first() {
 
     // Higher limits, the end of strict retention and more rights need no consent.
     let wider = SHOP
-        .replace("partitions = 2", "")
+        .replace("partitions = 2", "retention_mode = \"keep-unread\"")
         .replace("monitor", "consume = [\"shop/orders\"]\nadmin");
     let shown = printed(site.apply(wider, ""));
     assert!(

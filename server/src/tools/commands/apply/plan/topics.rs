@@ -307,6 +307,13 @@ impl Planner<'_> {
             }
             let difference = difference(key, &old, &new);
             if is_alterable {
+                // The file may list the topic only for its groups, and not mean to reset anything.
+                if !topic.wanted.options.contains_key(key) {
+                    risks.push(format!(
+                        "{} is reset because the file omits it",
+                        difference.key
+                    ));
+                }
                 values.push(difference);
                 patch.insert(key.to_owned(), new);
             } else {
