@@ -183,7 +183,8 @@ def retention(box: Sandbox) -> None:
     box.run("biplane release shop orders --consumer 7", 1)
     box.run("biplane topic alter shop orders --retention 1s --yes")
     box.until("biplane release shop orders --consumer 7")
-    box.run("biplane release shop orders --group billing")
+    box.run("biplane release shop orders --group billing", 1)
+    box.run("biplane release shop orders --group billing --yes")
 
 
 def copies(box: Sandbox) -> None:

@@ -176,7 +176,7 @@ impl Scene {
             let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
             is_held.then_some(()).ok_or(lag.to_string())
         });
-        self.run("release s t --group held");
+        self.run("release s t --group held --yes");
         assert_fails(self.site.output("group describe s t held"), 1, "no group");
 
         let member = Background::start(&mut self.site.command("consume s u --group g --follow"));

@@ -507,8 +507,9 @@ fn the_printed_release_command_works_and_says_what_it_deletes() {
     });
     let question = r#"Really delete group "g" with all its offsets"#;
     assert!(!site.on_terminal(&site.command(&advice), question, "n\n").0);
+    assert_fails(site.output(&advice), 1, "pass --yes");
     assert!(
-        site.run(&advice)
+        site.run(&format!("{advice} --yes"))
             .starts_with(r#"Deleted group "g" with all its offsets."#)
     );
     assert_eq!(site.json("group list")["groups"], json!([]));

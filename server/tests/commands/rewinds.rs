@@ -93,7 +93,7 @@ fn the_hold_of_a_group_at_the_start_is_shown_and_can_be_released() {
         let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
         is_held.then_some(()).ok_or(lag.to_string())
     });
-    site.run("release s t --group g");
+    site.run("release s t --group g --yes");
     wait_until_empty(&site, "t");
 }
 

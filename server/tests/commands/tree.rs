@@ -130,7 +130,8 @@ fn check_survival(run: &Run) -> Result<(), String> {
     }
 }
 
-/// Without `--yes` and a terminal, a command refuses with the words of its question, or acts.
+/// Without `--yes` and a terminal, a command that has that flag refuses with the words of its
+/// question.
 fn check_destruction(scene: &mut Scene, example: &Example) -> Result<(), String> {
     let mut lines = vec![example.line.replace(" --yes", ""), example.line.to_owned()];
     lines.dedup();
@@ -138,6 +139,8 @@ fn check_destruction(scene: &mut Scene, example: &Example) -> Result<(), String>
         let (run, lost) = scene.run(&line, example.life);
         if line == example.line {
             run.check_success()?;
+        } else if run.check_success().is_ok() || !lost.is_empty() {
+            return Err(format!("acts without --yes: {}", run.said()));
         }
         let said = run.said().to_lowercase();
         let is_lost = |kind: &&str| lost.iter().any(|thing| thing.starts_with(kind));

@@ -104,8 +104,7 @@ pub(super) fn run(args: &ReleaseArgs) -> Outcome<()> {
         }
     };
     let unread = format!("{} that it has not read", words::bytes(held));
-    // Scripts have always run it without --yes.
-    if Consent::can_be_asked() {
+    if kind == Kind::Group || Consent::can_be_asked() {
         let action = format!("delete {deleted}, and let retention delete {unread}");
         args.consent.require(&cluster, &action)?;
     }
