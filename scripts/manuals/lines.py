@@ -182,7 +182,7 @@ def retention(box: Sandbox) -> None:
     urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=180).close()
     box.run("biplane release shop orders --consumer 7", 1)
     box.run("biplane topic alter shop orders --retention 1s --yes")
-    box.until("biplane release shop orders --consumer 7")
+    box.until("biplane release shop orders --consumer 7 --yes")
     box.run("biplane release shop orders --group billing", 1)
     box.run("biplane release shop orders --group billing --yes")
 

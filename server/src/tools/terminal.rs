@@ -85,7 +85,7 @@ impl Consent {
         }
     }
 
-    pub(super) fn can_be_asked() -> bool {
+    fn can_be_asked() -> bool {
         has_person() && io::stdin().is_terminal()
     }
 }

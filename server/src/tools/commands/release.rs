@@ -104,10 +104,8 @@ pub(super) fn run(args: &ReleaseArgs) -> Outcome<()> {
         }
     };
     let unread = format!("{} that it has not read", words::bytes(held));
-    if kind == Kind::Group || Consent::can_be_asked() {
-        let action = format!("delete {deleted}, and let retention delete {unread}");
-        args.consent.require(&cluster, &action)?;
-    }
+    let action = format!("delete {deleted}, and let retention delete {unread}");
+    args.consent.require(&cluster, &action)?;
     let id = &row["id"];
     for progress in holding {
         let partition = &progress["partition"];

@@ -189,6 +189,7 @@ fn offsets_are_released(cluster: &mut Deployment, node: usize, member: &mut RawC
     // The consumer holds both partitions, the group only one.
     for command in [group, consumer] {
         assert_eq!(cluster.sum(node, "biplane_topic_messages"), Ok(8.0));
+        refused(cluster, command, "pass --yes");
         let output = cluster.tool(node, &format!("{command} --yes"));
         assert!(output.status.success(), "{output:?}");
     }
