@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::text;
-use crate::support::ports::ClaimedPort;
+use crate::support::dev_cluster::{DevCluster, text};
+use crate::support::ports::{ClaimedPort, HeldPorts};
 use crate::support::proxy::Proxy;
 use crate::support::wait_until;
 use crate::support::web_tls::Certificate;
@@ -210,4 +210,29 @@ fn a_login_beyond_the_limit_of_tokens_says_what_to_do() {
     let name = list["tokens"][0]["name"].as_str().unwrap();
     printed(run(&format!("token delete {name} --yes")));
     printed(run("login"));
+}
+
+#[test]
+fn a_command_does_not_choose_between_a_running_dev_and_the_profile_in_use() {
+    let site = Site::start(1);
+    log_in(&site, &format!("--address {}", site.address));
+    let ports = HeldPorts::shaped(&[0, 100, 200, 300, 1000]);
+    let mut dev = DevCluster::start(1, ports.ports[0], &site.cluster.folder().join("home"));
+    dev.ready();
+    let run = |words: &str| feed(&mut site.bare(words), b"a\n");
+    printed(run("produce dev t --create"));
+
+    printed(run("profile use work"));
+    let of_dev = format!("--address 127.0.0.1:{}", ports.ports[0] + 200);
+    let backup = format!("backup {}", site.cluster.folder().join("backup").display());
+    for words in ["produce dev t", &backup, "status"] {
+        let advice = format!("pass {of_dev} for `biplane dev`, or --profile work");
+        assert_fails(run(words), 1, &advice);
+    }
+    assert_eq!(printed(run(&format!("consume dev t {of_dev}"))), "a\n");
+    assert!(!printed(run("stream list --profile work")).contains("dev"));
+
+    // A profile of `biplane dev` itself leaves no doubt.
+    printed(run(&format!("login {of_dev}")));
+    assert_eq!(printed(run("consume dev t")), "a\n");
 }

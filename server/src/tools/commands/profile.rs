@@ -47,7 +47,7 @@ pub(super) fn run(command: ProfileCommand) -> Outcome<()> {
             if json {
                 println!("{}", terminal::json(&json!({ "profile": name })))
             } else {
-                println!("Using {name:?}. Variables and a running `biplane dev` go first.")
+                println!("Using {name:?}. BIPLANE_ADDRESS and BIPLANE_PROFILE go first.")
             }
         }
     }

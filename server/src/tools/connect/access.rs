@@ -1,5 +1,5 @@
-//! Which cluster a command means, and who asks: from flags, variables, a running `biplane dev`,
-//! a profile, or a prompt, in this order.
+//! Which cluster a command means, and who asks: from flags, variables, either a running `biplane
+//! dev` or a profile, or a prompt, in this order.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ const DEV_LOGIN: &str = "iggy";
 #[derive(Clone, Default, clap::Args)]
 pub(in crate::tools) struct Access {
     /// HTTP address or URL of any node; several with commas [env: BIPLANE_ADDRESS] [default: a
-    /// running `biplane dev`, else the profile in use, else 127.0.0.1:3000]
+    /// running `biplane dev` or the profile in use, else 127.0.0.1:3000]
     #[arg(long, value_delimiter = ',', help_heading = HEADING)]
     pub(in crate::tools) address: Vec<Address>,
     /// A profile of `biplane login`; the variables then do not count [env: BIPLANE_PROFILE]
@@ -162,6 +162,9 @@ impl Access {
         let devs = DevAddressFile::all();
         if self.address.is_empty() && !matches!(kept, Kept::Named(_)) {
             self.address = only_dev(&devs)?;
+            if matches!(kept, Kept::Default) && !self.address.is_empty() {
+                refuse_profile_of_other_cluster(&self.address)?;
+            }
         }
         let profile = match kept {
             Kept::Named(profile) => Some(profile),
@@ -269,6 +272,22 @@ fn only_dev(devs: &[Vec<Address>]) -> Outcome<Vec<Address>> {
         return Err(format!("several `biplane dev` are running: pass --address {choice}").into());
     }
     Ok(devs.concat())
+}
+
+/// Fails if the profile in use does not lead to `dev`, since either may have been forgotten.
+fn refuse_profile_of_other_cluster(dev: &[Address]) -> Outcome<()> {
+    match Profile::load_default()? {
+        Some(profile) if !is_among(&parsed(&profile.addresses)?, dev) => {
+            let name = Profile::in_use();
+            Err(format!(
+                "`biplane dev` is running, and profile {name:?} is in use: pass --address {} for \
+                 `biplane dev`, or --profile {name}",
+                dev[0]
+            )
+            .into())
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Settings {
