@@ -142,20 +142,19 @@ impl Config {
         Self::check(&text, variables).into_config(Some(path))
     }
 
-    /// Finds the file that `variables` name, if there is one, and reads and validates it. A missing
-    /// file is a warning only.
+    /// Reads and validates the file that `variables` name, or else the default file. Only the
+    /// default file may be missing, which is a warning.
     ///
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.
     pub fn find(variables: &Variables) -> Result<Self, ConfigError> {
-        let (wanted, found) = variables.config_file();
-        if let Some(path) = found {
+        if let Some(path) = variables.config_file() {
             return Self::load(&path, variables);
         }
         let mut config = Self::check("", variables).into_config(None)?;
         config.warnings.push(format!(
             "there is no configuration file {}; every key has its default",
-            wanted.display()
+            variables::CONFIG_DEFAULT
         ));
         Ok(config)
     }
@@ -166,7 +165,7 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<Self, ConfigError> {
-        let file = file.map(Path::to_owned).or(variables.config_file().1);
+        let file = file.map(Path::to_owned).or(variables.config_file());
         let text = file.as_deref().map(read_file).transpose()?;
         let mut checked = Self::check(&text.unwrap_or_default(), variables);
         if checked.config.is_some() {
@@ -181,7 +180,7 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<bool, ConfigError> {
-        let file = file.map(Path::to_owned).or(variables.config_file().1);
+        let file = file.map(Path::to_owned).or(variables.config_file());
         let text = file.as_deref().map(read_file).transpose()?;
         let mut problems = Problems::default();
         let mut table = layers::read(&text.unwrap_or_default(), &mut problems);

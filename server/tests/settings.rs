@@ -337,3 +337,40 @@ fn pem_files_are_read_as_editors_save_them() {
         node.wait("a TLS session", |node| own.session(node.address(0), &[]));
     }
 }
+
+#[test]
+fn a_file_that_a_variable_names_must_exist() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("node.toml"), "").unwrap();
+    let run = |words: &str, variable: &str, file: &str| {
+        let output = Command::new(server::program_under_test())
+            .args(words.split(' '))
+            .env_clear()
+            // A node that does boot fails at this address, before it listens.
+            .envs([(variable, file), ("IGGY_TCP_ADDRESS", "none")])
+            .current_dir(&folder)
+            .output()
+            .unwrap();
+        (output.status.code(), text(&output))
+    };
+    for words in [
+        "serve --replica-id 0",
+        "config path",
+        "may-stop --replica-id 0",
+        "restore backup --replica-id 0",
+        "recover rejoin",
+    ] {
+        let (code, told) = run(words, "IGGY_CONFIG_PATH", "ndoe.toml");
+        assert!(
+            code == Some(1) && told.contains("ndoe.toml: No such file"),
+            "{words}: {told}"
+        );
+    }
+    let overruled = run(
+        "config path --config node.toml",
+        "IGGY_CONFIG_PATH",
+        "ndoe.toml",
+    );
+    assert_eq!(overruled.0, Some(0), "{}", overruled.1);
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+}

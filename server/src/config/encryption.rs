@@ -110,7 +110,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.
     pub fn for_node(file: Option<&Path>, variables: &mut Variables) -> Result<Self, ConfigError> {
-        let Some(file) = file.map(Path::to_owned).or(variables.config_file().1) else {
+        let Some(file) = file.map(Path::to_owned).or(variables.config_file()) else {
             return Self::find(variables);
         };
         let text = read_file(&file)?;
@@ -129,7 +129,7 @@ impl Config {
         // A missing key counts as a problem of `encryption.enabled`.
         let is_read = |key: &str| [KEY, PREVIOUS, RETIRED].contains(&key);
         let config = Self::for_keys(is_read, file, variables)?;
-        if let Some(file) = file.map(Path::to_owned).or(variables.config_file().1) {
+        if let Some(file) = file.map(Path::to_owned).or(variables.config_file()) {
             variables.add_encryption_keys(&read_file(&file)?);
         }
         Ok(variables.get(VARIABLE).is_some().then_some(config))

@@ -31,7 +31,7 @@ const ENV_PATH: &str = "IGGY_ENV_PATH";
 /// Names the configuration file.
 const CONFIG_PATH: &str = "IGGY_CONFIG_PATH";
 /// The configuration file where nothing names one.
-const CONFIG_DEFAULT: &str = "core/server/config.toml";
+pub(super) const CONFIG_DEFAULT: &str = "core/server/config.toml";
 
 /// Variables by name. An empty one counts as unset.
 #[derive(Clone, Default)]
@@ -160,11 +160,16 @@ impl Variables {
             .filter(|(name, _)| name.starts_with("IGGY_"))
     }
 
-    /// Where the configuration file should be, and where it is.
-    pub(crate) fn config_file(&self) -> (PathBuf, Option<PathBuf>) {
-        let wanted = PathBuf::from(self.get(CONFIG_PATH).unwrap_or(CONFIG_DEFAULT));
-        let found = search(&wanted);
-        (wanted, found)
+    /// The configuration file, if one is named or the default one exists.
+    pub(crate) fn config_file(&self) -> Option<PathBuf> {
+        self.file(CONFIG_PATH, CONFIG_DEFAULT)
+    }
+
+    /// The file that `variable` names, or else `default` if that exists. A named file is returned
+    /// even if it is missing, so that reading it fails.
+    fn file(&self, variable: &str, default: &str) -> Option<PathBuf> {
+        let named = self.get(variable);
+        search(Path::new(named.unwrap_or(default))).or_else(|| named.map(PathBuf::from))
     }
 
     /// The effective configuration goes to the log unless this says otherwise.

@@ -37,8 +37,8 @@ const PERMISSION: &str = "give the folder and all that is in it to the user that
     (chown -R), and check that the file system is not read-only";
 const CONFIGURATION: &str = "correct it; `biplane config check FILE` lists every problem of a \
      file at once";
-const FILE: &str = "name a file that this user can read; `biplane config example` prints a \
-     configuration to begin with";
+const FILE: &str = "let --config or IGGY_CONFIG_PATH name a file that this user can read; \
+    `biplane config example` prints a configuration to begin with";
 const KIND: &str = "there is a file where a folder should be, or the other way round: choose \
     another data folder, or move away what does not belong there";
 const DISK: &str = "the disk of the data folder is failing or missing: check the kernel log and \
