@@ -185,7 +185,7 @@ class Pod:
         variables = {
             "PATH": f"{self.kubelet.folder}/bin:/usr/bin:/bin",
             "BIPLANE_CONTAINER": "true",
-            "IGGY_ENV_PATH": str(self.root / "none"),
+            "IGGY_ENV_PATH": "/dev/null",
         }
         for source in self.container.get("envFrom", []):
             variables |= self.kubelet.content("secrets", source["secretRef"]["name"])

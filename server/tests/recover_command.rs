@@ -17,7 +17,7 @@ fn recover(words: &[&str], flag: &str, path: &Path) -> (Option<i32>, String) {
         .args(words)
         .arg(flag)
         .arg(path)
-        .env("IGGY_ENV_PATH", path.with_file_name("none.env"))
+        .env("IGGY_ENV_PATH", "/dev/null")
         .output()
         .expect("the command runs");
     let text = [output.stdout, output.stderr].concat();

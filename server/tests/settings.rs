@@ -213,7 +213,8 @@ fn a_password_that_is_not_read_as_written_gets_a_warning() {
 #[test]
 fn a_node_boots_with_warnings_and_keeps_the_password_that_it_had() {
     let node = &mut Deployment::new(Setup::new(1));
-    let env_file = node.folder().join("none.env");
+    let env_file = node.folder().join("node.env");
+    node.set(0, "IGGY_ENV_PATH", env_file.to_str().unwrap());
     fs::write(
         env_file,
         format!("IGGY_ROOT_PASSWORD={PASSWORD}$hunter2\nIGGY_TOKEN=hunter2\n"),
@@ -360,11 +361,14 @@ fn a_file_that_a_variable_names_must_exist() {
         "restore backup --replica-id 0",
         "recover rejoin",
     ] {
-        let (code, told) = run(words, "IGGY_CONFIG_PATH", "ndoe.toml");
-        assert!(
-            code == Some(1) && told.contains("ndoe.toml: No such file"),
-            "{words}: {told}"
-        );
+        for (variable, file) in [
+            ("IGGY_CONFIG_PATH", "ndoe.toml"),
+            ("IGGY_ENV_PATH", "ndoe.env"),
+        ] {
+            let (code, told) = run(words, variable, file);
+            let is_named = told.contains(&format!("{file}: No such file"));
+            assert!(code == Some(1) && is_named, "{words}: {told}");
+        }
     }
     let overruled = run(
         "config path --config node.toml",

@@ -114,7 +114,7 @@ fn nodes_join_and_may_stop_without_waiting_for_the_search_of_one_domain_after_an
             "--config",
         ])
         .arg(cluster.folder().join("node-0.toml"))
-        .env("IGGY_ENV_PATH", cluster.folder().join("none.env"))
+        .env("IGGY_ENV_PATH", "/dev/null")
         .envs(variables(&cluster))
         .output()
         .unwrap();

@@ -54,14 +54,17 @@ impl Variables {
     /// Returns the variables of this process, with those of the `.env` file as a fallback.
     ///
     /// # Errors
-    /// [`ConfigError::DotEnv`] when that file exists and cannot be read, and [`ConfigError::Rule`]
-    /// when the line of a secret has become part of another variable.
+    /// [`ConfigError::DotEnv`] when that file is named or exists, and cannot be read, and
+    /// [`ConfigError::Rule`] when the line of a secret has become part of another variable.
     pub fn of_process() -> Result<Self, ConfigError> {
         let own = std::env::vars_os().filter_map(|(name, value)| {
             // A name or value that is not UTF-8 cannot be one of this server's variables.
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        let variables = Self::of(own).with_env_file()?;
+        let own = Self::of(own);
+        // The error for a missing file shows the variable that names it.
+        own.check_joined_lines()?;
+        let variables = own.with_env_file()?;
         variables.check_joined_lines()?;
         Ok(variables)
     }
@@ -70,7 +73,7 @@ impl Variables {
     fn check_joined_lines(&self) -> Result<(), ConfigError> {
         let is_shown = |name: &str| match environment::key_of(name) {
             Some((_, kind)) => !kind.is_secret(),
-            None => [CONFIG_PATH, "IGGY_ROOT_USERNAME", "RUST_LOG"].contains(&name),
+            None => [CONFIG_PATH, ENV_PATH, "IGGY_ROOT_USERNAME", "RUST_LOG"].contains(&name),
         };
         for (name, value) in self.named.iter().filter(|(_, value)| value.contains('=')) {
             if let Some(secret) = secrets::assigned_within(value).filter(|_| is_shown(name)) {
@@ -88,8 +91,7 @@ impl Variables {
     /// name, or else the one in the working directory or a parent of it.
     pub(super) fn with_env_file(self) -> Result<Self, ConfigError> {
         let mut variables = self;
-        let wanted = variables.get(ENV_PATH).unwrap_or(".env").to_owned();
-        let Some(path) = search(Path::new(&wanted)) else {
+        let Some(path) = variables.file(ENV_PATH, ".env") else {
             return Ok(variables);
         };
         let failed = |source| ConfigError::DotEnv {

@@ -190,7 +190,7 @@ fn start(layout: &Layout, id: u8, events: &Sender<Event>) -> std::io::Result<Chi
         command.env_remove(name);
     }
     let mut process = command
-        .env("IGGY_ENV_PATH", layout.folder.join("none.env"))
+        .env("IGGY_ENV_PATH", "/dev/null")
         .env("IGGY_DISPLAY_CONFIG", "0")
         .args(arguments(layout, id))
         .arg("--supervised")

@@ -67,10 +67,10 @@ fn a_timeout_ends_the_wait_for_a_silent_node() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_node_may_stop_only_while_a_majority_is_ready_without_it() {
     let mut site = Site::with_topics(3);
-    let (config, variables) = (site.path("node-2.toml"), site.path("none.env"));
+    let config = site.path("node-2.toml");
     let may_stop = |flags: &str| {
         let mut command = biplane(&format!("may-stop --replica-id {flags} --config"));
-        command.arg(&config).env("IGGY_ENV_PATH", &variables);
+        command.arg(&config).env("IGGY_ENV_PATH", "/dev/null");
         command
     };
     succeeds(&mut may_stop("2 --timeout 2m"));
@@ -115,7 +115,7 @@ fn a_node_may_stop_while_a_rolling_restart_moves_the_http_ports() {
         command.arg("--config");
         command.arg(site.path(&format!("node-{node}.toml")));
         command.arg("--data").arg(site.cluster.data(node));
-        command.env("IGGY_ENV_PATH", site.path("none.env"));
+        command.env("IGGY_ENV_PATH", "/dev/null");
         command
     };
     for node in site.cluster.all() {

@@ -99,7 +99,7 @@ fn may_stop(site: &Site, data: &Path) -> Command {
         .arg(site.path("node-0.toml"))
         .arg("--data")
         .arg(data);
-    command.env("IGGY_ENV_PATH", site.path("none.env"));
+    command.env("IGGY_ENV_PATH", "/dev/null");
     command
 }
 

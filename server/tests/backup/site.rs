@@ -286,7 +286,7 @@ impl Site {
             .arg("--config")
             .arg(self.path(&format!("node-{node}.toml")));
         command.arg("--data").arg(self.cluster.data(node));
-        command.env("IGGY_ENV_PATH", self.path("none.env"));
+        command.env("IGGY_ENV_PATH", "/dev/null");
         command.env(
             crate::support::deployment::SECRET_VARIABLE,
             crate::support::deployment::SECRET,

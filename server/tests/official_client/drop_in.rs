@@ -100,6 +100,7 @@ fn address(current: &toml::Table, section: &str) -> SocketAddr {
 fn prepared() -> TestFolder {
     let folder = TestFolder::new();
     fs::write(folder.path().join("server.toml"), FILE).expect("a file");
+    fs::write(folder.path().join("test.env"), "").expect("a file");
     folder
 }
 
@@ -205,7 +206,7 @@ async fn a_file_the_environment_and_a_service_manager_are_all_it_takes() {
     let mut fresh = biplane(folder.path());
     fresh
         .env("IGGY_CONFIG_PATH", "server.toml")
-        .env("IGGY_ENV_PATH", folder.path().join("none.env"))
+        .env("IGGY_ENV_PATH", "/dev/null")
         .args(["--fresh", "--with-default-root-credentials"]);
     let mut server = Server::start(folder.path(), fresh);
     let tcp = address(&server.current(), "tcp");

@@ -67,7 +67,7 @@ impl Resize {
         let mut command = Command::new(self.old.binary(0));
         command.arg(subcommand).env_clear();
         command.envs(self.variables.iter().cloned());
-        command.env("IGGY_ENV_PATH", self.old.folder().join("none.env"));
+        command.env("IGGY_ENV_PATH", "/dev/null");
         command.env("BIPLANE_HOME", self.old.folder().join("home"));
         command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
         command

@@ -17,7 +17,7 @@ const OTHER_KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 // In these forms, $S is the secret, $B the same without its `=`, $V the setting's variable, $T its
 // table, and $K its key in that table.
-const VARIABLES: [(&str, &str); 19] = [
+const VARIABLES: [(&str, &str); 20] = [
     ("$V", "$S"),
     ("$V", "$B"),
     ("$V", " $S\n"),
@@ -36,6 +36,7 @@ const VARIABLES: [(&str, &str); 19] = [
     ("IGGY_$T", "$S"),
     ("IGGY_CLUSTER_NAME", "shop$V=$S"),
     ("IGGY_CONFIG_PATH", "node.toml $V=$S"),
+    ("IGGY_ENV_PATH", ".env $V=$S"),
     ("RUST_LOG", "info=x $V=$S"),
 ];
 const ENV_FILES: [&str; 7] = [

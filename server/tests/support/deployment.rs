@@ -302,7 +302,7 @@ impl Deployment {
             .env_remove("IGGY_CONFIG_PATH")
             .env_remove("IGGY_ROOT_USERNAME")
             .env_remove("IGGY_ROOT_PASSWORD")
-            .env("IGGY_ENV_PATH", self.folder().join("none.env"))
+            .env("IGGY_ENV_PATH", "/dev/null")
             .env("IGGY_DISPLAY_CONFIG", "0")
             .envs(self.nodes[node].environment.iter().cloned())
             // A supervised node stops when this pipe closes, so it cannot outlive a test process

@@ -87,7 +87,7 @@ fn biplane(nodes: &dyn Nodes, words: &str) -> Command {
     let mut command = Command::new(nodes.program());
     command.args(words.split(' ')).current_dir(nodes.folder());
     command.envs([("BIPLANE_USERNAME", "iggy"), ("BIPLANE_PASSWORD", "iggy")]);
-    command.env("IGGY_ENV_PATH", nodes.folder().join("none.env"));
+    command.env("IGGY_ENV_PATH", "/dev/null");
     command
 }
 

@@ -288,8 +288,8 @@ fn the_env_file_lies_below_the_environment() {
         Err(ConfigError::DotEnv { .. })
     ));
     let missing = variables(&[("IGGY_ENV_PATH", "/nowhere/at/all.env")]);
-    assert!(
-        missing.with_env_file().is_ok(),
-        "a missing file is no error"
-    );
+    assert!(matches!(
+        missing.with_env_file(),
+        Err(ConfigError::DotEnv { .. })
+    ));
 }

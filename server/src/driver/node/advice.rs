@@ -209,7 +209,8 @@ pub(crate) fn of_config(error: &ConfigError) -> &'static str {
     match error {
         ConfigError::Unreadable { .. } => FILE,
         ConfigError::DotEnv { .. } => {
-            "correct the file, one NAME=value a line, or check that this user can read it"
+            "correct the file, one NAME=value a line, or check that this user can read it; \
+             IGGY_ENV_PATH=/dev/null reads no file"
         }
         ConfigError::Refused { .. } => CONFIGURATION,
         ConfigError::Rule { key, .. } if key.starts_with(encryption::SECTION) => encryption::ADVICE,

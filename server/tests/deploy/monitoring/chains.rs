@@ -48,7 +48,7 @@ fn run(cluster: &Deployment, node: usize, words: &str) -> Output {
     Command::new(cluster.binary(node))
         .args(words.split(' '))
         .arg(cluster.folder().join(format!("node-{node}.toml")))
-        .env("IGGY_ENV_PATH", cluster.folder().join("none.env"))
+        .env("IGGY_ENV_PATH", "/dev/null")
         .env(SECRET_VARIABLE, SECRET)
         .output()
         .unwrap()
@@ -250,7 +250,7 @@ fn may_stop_refuses_a_renewal_with_which_the_node_cannot_come_back() {
         .args("may-stop --replica-id 2 --timeout 1m --config".split(' '));
     command
         .arg(folder.join("node-2.toml"))
-        .env("IGGY_ENV_PATH", folder.join("none.env"));
+        .env("IGGY_ENV_PATH", "/dev/null");
     let output = command.output().unwrap();
     assert!(
         output.status.success() && text(&output).contains("warning: not checked"),

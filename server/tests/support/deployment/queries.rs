@@ -135,7 +135,7 @@ impl Deployment {
         command.args(["may-stop", "--replica-id", &node.to_string()]);
         command.arg("--config").arg(self.config(node));
         command.arg("--data").arg(self.data(node));
-        command.env("IGGY_ENV_PATH", self.folder().join("none.env"));
+        command.env("IGGY_ENV_PATH", "/dev/null");
         command
     }
 
