@@ -122,6 +122,28 @@ fn an_existing_topic_is_compared_with_the_given_values() {
 }
 
 #[test]
+fn an_existing_topic_with_weaker_durability_is_a_failure() {
+    let site = Site::start(1);
+    let offsets = "--option consumer_offset_durability=persisted";
+    site.run("topic create s memory --durability replicated");
+    site.run("topic create s disk");
+    let create = |words: &str| site.output(&format!("topic create s {words} --if-not-exists"));
+    for flags in [
+        "--durability persisted",
+        "--option durability=persisted",
+        offsets,
+    ] {
+        assert_fails(
+            create(&format!("memory {flags}")),
+            1,
+            "durability is not persisted",
+        );
+        printed(create(&format!("disk {flags}")));
+    }
+    printed(create("memory"));
+}
+
+#[test]
 fn a_lower_size_limit_promises_only_what_whole_segments_allow() {
     let site = Site::start(1);
     site.run("topic create s one");

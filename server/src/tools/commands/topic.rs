@@ -96,7 +96,8 @@ pub(super) struct CreateArgs {
     topic_address: TopicArgs,
     #[command(flatten)]
     shape: Shape,
-    /// Succeed if the topic exists already, and leave it as it is; warn of options that differ
+    /// Succeed if the topic exists already, and leave it as it is. Fail if its durability is
+    /// weaker than the given one, and warn of other options that differ
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
@@ -319,6 +320,13 @@ fn create(args: &CreateArgs) -> Outcome<()> {
         Some(topic) => (topic, format!("Created {topic_address}.")),
         None if args.if_not_exists => {
             let topic = details(&cluster, topic_address)?;
+            if let Some(key) = durability::weaker_option(&args.shape.options(), &topic) {
+                return Err(format!(
+                    "{topic_address} exists, but its {key} is not persisted, and cannot change; \
+                     `biplane topic copy` copies its messages into a new topic"
+                )
+                .into());
+            }
             for difference in args.shape.differences(&topic) {
                 words::complain(format_args!("the existing topic differs: {difference}"));
             }

@@ -62,3 +62,16 @@ pub(super) fn create_with(
     }
     Ok(topic)
 }
+
+/// The option that `wanted` sets to `persisted`, if `topic` acknowledges those writes from memory.
+pub(super) fn weaker_option(wanted: &Options, topic: &Value) -> Option<&'static str> {
+    let is_wanted = |key: &str| {
+        let value = wanted.get(key).and_then(Value::as_str);
+        value.is_some_and(|it| it.eq_ignore_ascii_case(PERSISTED))
+    };
+    // A `persisted` topic syncs its offsets too.
+    let is_met = |key: &str| is_persisted(topic) || topic["options"][key]["value"] == PERSISTED;
+    [DURABILITY, "consumer_offset_durability"]
+        .into_iter()
+        .find(|key| is_wanted(key) && !is_met(key))
+}
