@@ -63,8 +63,9 @@ enum Command {
     /// Create and alter streams, topics, groups and users until they match a file. What the file
     /// does not list stays, but lower limits can delete messages
     Apply(apply::ApplyArgs),
-    /// Print the streams, topics, groups and rights as a TOML file for `apply`, without secrets
-    Export(Common),
+    /// Print the streams, topics, groups and rights as a TOML file for `apply`, without secrets.
+    /// Exit code 1: a user or group is missing from it
+    Export(apply::export::ExportArgs),
 }
 
 // What each of these commands takes. A doc comment would become their help.
@@ -116,7 +117,7 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Stream(command) => stream::run(command),
         Command::Release(args) => release::run(&args),
         Command::Apply(args) => return Some(apply::run(&args)),
-        Command::Export(common) => apply::export::run(&common),
+        Command::Export(args) => apply::export::run(&args),
     };
     Some(words::exit_code(outcome))
 }

@@ -314,6 +314,22 @@ fn a_right_to_an_unused_id_does_not_pass_to_a_new_topic() {
 }
 
 #[test]
+fn an_export_that_lacks_a_user_fails() {
+    let site = Site::start(1);
+    printed(site.apply(SHOP, ""));
+    let mut permissions = site.json("user describe checkout")["permissions"].take();
+    permissions["global"]["read_users"] = true.into();
+    let body = json!({ "permissions": permissions });
+    site.rest("PUT /users/checkout/permissions", body);
+    for words in ["export", "export --json"] {
+        let exported = site.output(words);
+        assert!(String::from_utf8_lossy(&exported.stdout).contains("billing"));
+        assert_fails(exported, 1, "omitted user \"checkout\"");
+    }
+    assert!(site.run("export --without-users").contains("billing"));
+}
+
+#[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_user_with_one_stream_can_export_and_apply_it() {
     let site = Site::start(1);
@@ -321,8 +337,8 @@ fn a_user_with_one_stream_can_export_and_apply_it() {
     let token = site.secret("user create team --manage shop --with-token");
     let token = format!("--token={token}");
     let exported = site.output(&format!("export {token}"));
-    assert!(text(&exported).contains("omitted the users"));
-    let exported = printed(exported);
+    assert_fails(exported, 1, "omitted the users");
+    let exported = site.run(&format!("export --without-users {token}"));
     assert!(exported.contains("billing") && !exported.contains("hidden"));
     let file = format!("{exported}[streams.shop.topics.new]\ngroups = [\"g\"]");
     assert_fails(site.apply(file, &token), 0, "Made 2 changes.");

@@ -3,6 +3,8 @@
 //! The options and rights come from the server's catalog and the commands' help, so a new one fails
 //! here until it has values to try.
 
+use std::process::Output;
+
 use serde_json::{Value, json};
 
 use super::{items, members};
@@ -48,19 +50,31 @@ fn flags_of(site: &Site, command: &str) -> Vec<(String, bool)> {
     flags
 }
 
+/// The file of an `export`, which must have failed exactly if it has left out a user.
+#[track_caller]
+fn file_of(exported: Output) -> String {
+    let said = text(&exported);
+    assert_eq!(
+        exported.status.success(),
+        !said.contains("omitted user"),
+        "{said}"
+    );
+    String::from_utf8(exported.stdout).unwrap()
+}
+
 /// Returns what `export` has printed on both outputs.
 #[track_caller]
 fn assert_export_changes_nothing(site: &Site) -> String {
     let before = site.state();
     let exported = site.output("export");
     let said = text(&exported);
-    let file = printed(exported);
+    let file = file_of(exported);
     assert!(!file.contains(|it: char| it.is_control() && it != '\n'));
     assert_eq!(site.plan(&file)["changes"], json!([]), "{file}");
     assert!(printed(site.apply(&file, "")).ends_with("The cluster matches the file.\n"));
     assert_eq!(site.state(), before);
     let parsed: toml::Table = file.parse().unwrap();
-    let json = site.json("export");
+    let json: Value = serde_json::from_str(&file_of(site.output("export --json"))).unwrap();
     for (key, table) in members(&json).filter(|(_, table)| **table != json!({})) {
         assert_eq!(json!(parsed[key]), *table);
     }
@@ -145,7 +159,7 @@ fn every_right_survives() {
         site.run(&format!("user revoke all {right}"));
         let exported = site.output("export");
         let is_named = text(&exported).contains("omitted user \"all\"");
-        let file = printed(exported);
+        let file = file_of(exported);
         assert_eq!(is_named, right == "--monitor", "{right}");
         assert_eq!(is_named, !file.contains("[users.all]"));
         assert_eq!(site.plan(file)["changes"], json!([]));
@@ -228,7 +242,7 @@ fn what_only_an_sdk_can_create_is_matched_or_omitted() {
         "{said}"
     );
     assert!(said.contains("omitted user \"poller\""), "{said}");
-    let file = site.run("export");
+    let file = file_of(site.output("export"));
     assert!(
         !file.contains("copy-") && !file.contains("poller"),
         "{file}"

@@ -3,10 +3,10 @@
 //! Everything is sorted by name, and has no ids or times, so that two exports can be compared.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 
 use biplane_metadata_plane::options::ACCEPT_LOSS_ON_CRASH;
 use biplane_metadata_plane::state::permissions::Action;
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::change::Subject;
@@ -19,6 +19,15 @@ use crate::tools::commands::rights::named::NamedRights;
 use crate::tools::commands::topic::declared::{SEGMENT_SIZE, SIZE_LIMIT};
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::{terminal, words};
+
+#[derive(Args)]
+pub(in crate::tools::commands) struct ExportArgs {
+    /// Leave out the users and their rights
+    #[arg(long)]
+    without_users: bool,
+    #[command(flatten)]
+    common: Common,
+}
 
 /// One table of the file.
 struct Table {
@@ -33,25 +42,33 @@ impl Table {
     }
 }
 
-pub(in crate::tools::commands) fn run(common: &Common) -> Outcome<()> {
-    let cluster = common.connect()?;
+pub(in crate::tools::commands) fn run(args: &ExportArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
     let inventory = Inventory::read(&cluster)?;
-    let mut tables = topics(&cluster, &inventory)?;
-    tables.extend(users(&cluster, &inventory)?);
-    let text = if common.json {
+    let mut omissions = Vec::new();
+    let mut tables = topics(&cluster, &inventory, &mut omissions)?;
+    if !args.without_users {
+        tables.extend(users(&cluster, &inventory, &mut omissions)?);
+    }
+    let text = if args.common.json {
         as_json(&tables)
     } else {
         as_toml(&tables)
     };
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot write to standard output: {error}").into())
-        }
-        _ => Ok(()),
+    print!("{text}");
+    omissions.iter().for_each(words::complain);
+    match omissions[..] {
+        [] => Ok(()),
+        _ => Err("the export is incomplete".into()),
     }
 }
 
-fn topics(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
+/// Adds to `omissions` what a cluster that is rebuilt from the file would lack.
+fn topics(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    omissions: &mut Vec<String>,
+) -> Outcome<Vec<Table>> {
     if !inventory.allows(Action::ListStreams) {
         words::complain("omitted the streams and topics that this user may not see");
     }
@@ -69,7 +86,7 @@ fn topics(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
             let mut entries = options(topic);
             let groups = inventory.groups(cluster, stream, topic)?;
             if groups.is_none() {
-                words::complain(format_args!(
+                omissions.push(format!(
                     "omitted the groups of {subject}, which this user may not list"
                 ));
             }
@@ -118,9 +135,17 @@ fn has_opted_out(topic: &Value) -> bool {
     *value == true || value == "true"
 }
 
-fn users(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
+fn users(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    omissions: &mut Vec<String>,
+) -> Outcome<Vec<Table>> {
     let Some(users) = inventory.users(cluster)? else {
-        words::complain("omitted the users, since this user may not see all users and streams");
+        omissions.push(
+            "omitted the users, since this user may not see all users and streams; \
+             --without-users allows that"
+                .to_owned(),
+        );
         return Ok(Vec::new());
     };
     let ids = inventory.scope_ids();
@@ -130,7 +155,7 @@ fn users(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
         let (rights, stale) = NamedRights::of(&user["permissions"], &ids);
         match rights.entries() {
             Ok(entries) => tables.push(Table::new(&["users", name], entries)),
-            Err(others) => words::complain(format_args!(
+            Err(others) => omissions.push(format!(
                 "omitted user {name:?}, because the file has no key for these rights: {}",
                 others.join(", ")
             )),
