@@ -37,6 +37,8 @@ mod tools;
 pub use driver::net::tls;
 pub use driver::node::supervised;
 pub use driver::os::{runtime, signals};
+#[doc(hidden)]
+pub use driver::print::exit_code;
 pub use driver::{node, observe};
 pub use tools::{
     backup, bench, cli, config_command, dev, evict, inspect, recover, restore, serve, status,

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use biplane_server::cli::Cli;
 use biplane_server::{
-    backup, bench, commands, config_command, config_path, deadline, dev, evict, freeze, help,
-    inspect, may_stop, recover, restore, serve, status, steer, verify,
+    backup, bench, commands, config_command, config_path, deadline, dev, evict, exit_code, freeze,
+    help, inspect, may_stop, recover, restore, serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -21,6 +21,10 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
+    exit_code(run())
+}
+
+fn run() -> ExitCode {
     let matches = help::parse(command_line());
     deadline::enforce(&matches);
     if let Some(code) = status::usage::run(&matches).or_else(|| commands::run(&matches)) {

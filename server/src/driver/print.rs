@@ -4,11 +4,13 @@
 
 use std::fmt::Arguments;
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::driver::observe;
 
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 macro_rules! print {
     ($($text:tt)*) => { $crate::driver::print::to_output(format_args!($($text)*)) };
@@ -28,20 +30,26 @@ macro_rules! eprintln {
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
 }
 
-/// A closed pipe is no error: the command still finishes its work and cleans up. Any other failure
-/// loses output that a user asked for, and ends the process with status 1.
 pub(crate) fn to_output(text: Arguments<'_>) {
     if cfg!(test) {
         return std::print!("{text}");
     }
-    match io::stdout().lock().write_fmt(text) {
+    write_output(|| io::stdout().lock().write_fmt(text));
+}
+
+/// Calls `write`, which writes to standard output. After an error the command still finishes its
+/// work and cleans up. A closed pipe is no failure; any other error loses output that a user asked
+/// for, and changes the [`exit_code`].
+pub(crate) fn write_output(write: impl FnOnce() -> io::Result<()>) {
+    match write().and_then(|()| io::stdout().flush()) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             IS_CLOSED.store(true, Ordering::Relaxed);
         }
         Err(error) => {
-            eprintln!("biplane: cannot write to standard output: {error}");
-            observe::exit(1);
+            if !HAS_FAILED.swap(true, Ordering::Relaxed) {
+                eprintln!("biplane: cannot write to standard output: {error}");
+            }
         }
     }
 }
@@ -53,4 +61,18 @@ pub(crate) fn to_error(text: Arguments<'_>) {
 /// Whether the reader of standard output has gone. A command that prints for ever ends then.
 pub(crate) fn is_closed() -> bool {
     IS_CLOSED.load(Ordering::Relaxed)
+}
+
+/// Whether output was lost. A command that runs until it is stopped ends then.
+pub(crate) fn has_failed() -> bool {
+    HAS_FAILED.load(Ordering::Relaxed)
+}
+
+/// The exit code of a command that has returned `code`: 1 if its output was lost.
+pub fn exit_code(code: ExitCode) -> ExitCode {
+    if has_failed() {
+        ExitCode::FAILURE
+    } else {
+        code
+    }
 }

@@ -11,6 +11,7 @@ use clap_complete::Shell;
 use serde_json::json;
 
 use super::terminal;
+use crate::driver::print;
 
 /// Name of the subcommand.
 pub const COMPLETIONS: &str = "completions";
@@ -147,6 +148,11 @@ pub fn parse(command: clap::Command) -> clap::ArgMatches {
         .is_some_and(|word| word == super::backup::NAME);
     let matches = topic_path::parse(&arrange(command)).unwrap_or_else(|error| {
         let error = secrets::hide(error);
+        // Clap itself would ignore a failure to print the help or the version.
+        if !error.use_stderr() {
+            print::write_output(|| error.print());
+            std::process::exit(print::has_failed().into());
+        }
         let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
         let is_address = flag.is_some_and(|flag| flag.starts_with("--address"));
         if is_backup && is_address && error.kind() == ErrorKind::ValueValidation {

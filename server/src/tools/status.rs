@@ -16,6 +16,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::driver::print;
 use crate::tools::cli::StatusArgs;
 use crate::tools::connect::{Access, Cluster, NOT_ASKED, Outcome};
 use crate::tools::{terminal, words};
@@ -251,7 +252,7 @@ fn watch(args: &Flags) -> Outcome<u8> {
             }
             print!("{}", table::text(&status));
         }
-        if !args.watch || crate::driver::print::is_closed() {
+        if !args.watch || print::is_closed() || print::has_failed() {
             return Ok(status.exit_code());
         }
         std::thread::sleep(WATCH_PERIOD);

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 
 use serde::Serialize;
 use serde_json::Value;
@@ -99,11 +99,10 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// Prints a result as one JSON object, or as lines for people. A closed pipe does not change
-    /// the exit code.
+    /// Prints a result as one JSON object, or as lines for people.
     pub(super) fn show(&self, result: &Value, lines: impl IntoIterator<Item = impl Display>) {
         if self.json {
-            let _ = writeln!(io::stdout(), "{}", json(result));
+            println!("{}", json(result));
         } else {
             lines.into_iter().for_each(words::say);
         }

@@ -11,9 +11,9 @@ use biplane_wire::GroupId;
 use crate::config::ConfigSize;
 pub(super) use crate::core::utc::text as time;
 
-/// Prints a line. A closed pipe changes neither the work nor the exit code.
+/// Prints a line.
 pub(super) fn say(line: impl Display) {
-    let _ = writeln!(io::stdout(), "{}", printable(&line.to_string()));
+    println!("{}", printable(&line.to_string()));
 }
 
 /// Prints why a command failed.

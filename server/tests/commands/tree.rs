@@ -1,8 +1,9 @@
-//! Walks the whole tree of commands that the program's help shows, and checks three rules:
+//! Walks the whole tree of commands that the program's help shows, and checks these rules:
 //!
 //! - A command that ends by itself prints JSON with `--json`, or has a stated reason not to.
 //! - Every command survives SIGHUP if it has inherited that signal as ignored, as under `nohup`.
 //! - A command that destroys something says so in its help, its question and its result.
+//! - A result that cannot be written fails every command but the servers. A closed pipe does not.
 //!
 //! Each command needs a line in [`examples`], so a new one fails here until it is classified. The
 //! class is not taken on trust: an example that is said to end must end, and one after which
@@ -15,9 +16,9 @@ mod scene;
 
 use serde_json::Value;
 
-use self::examples::{EXAMPLES, Example, Life, WITHOUT_JSON};
+use self::examples::{EXAMPLES, Example, Life, WITHOUT_JSON, is_server};
 use self::help::Help;
-use self::run::{Ending, Run};
+use self::run::{Ending, Run, Sink};
 use self::scene::{KINDS, Scene};
 use crate::tidy::{read, report, root};
 
@@ -94,14 +95,19 @@ fn every_command_is_classified_as_its_help_describes_it() {
     report(&problems);
 }
 
-/// Runs an example with `--json`, if the command has that flag.
-fn check_json(scene: &mut Scene, command: &Help, example: &Example) -> Result<(), String> {
-    let flag = match command.flag("--json") {
+/// What to append to a command line for JSON on standard output, if the command can print that.
+fn json_flag(command: &Help) -> &'static str {
+    match command.flag("--json") {
         None => "",
         Some(help) if help.starts_with('<') => " --json -",
         Some(_) => " --json",
-    };
-    let (run, lost) = scene.run(&format!("{}{flag}", example.line), example.life);
+    }
+}
+
+/// Runs an example with `--json`, if the command has that flag.
+fn check_json(scene: &mut Scene, command: &Help, example: &Example) -> Result<(), String> {
+    let flag = json_flag(command);
+    let (run, lost) = scene.run(&format!("{}{flag}", example.line), example.life, Sink::File);
     run.check_success()?;
     if !example.destroys && !lost.is_empty() {
         return Err(format!(
@@ -136,7 +142,7 @@ fn check_destruction(scene: &mut Scene, example: &Example) -> Result<(), String>
     let mut lines = vec![example.line.replace(" --yes", ""), example.line.to_owned()];
     lines.dedup();
     for line in lines {
-        let (run, lost) = scene.run(&line, example.life);
+        let (run, lost) = scene.run(&line, example.life, Sink::File);
         if line == example.line {
             run.check_success()?;
         } else if run.check_success().is_ok() || !lost.is_empty() {
@@ -170,7 +176,7 @@ fn every_command_behaves_as_it_is_classified() {
                     );
                 }
                 Life::RunsOn { .. } => {
-                    let (run, lost) = scene.run(example.line, example.life);
+                    let (run, lost) = scene.run(example.line, example.life, Sink::File);
                     results.push(check_survival(&run));
                     if !example.destroys && !lost.is_empty() {
                         results.push(Err(format!("destroys {lost:?}")));
@@ -183,6 +189,60 @@ fn every_command_behaves_as_it_is_classified() {
             }
             let failures = results.into_iter().filter_map(Result::err);
             problems.extend(failures.map(|problem| format!("`{}` {problem}", example.line)));
+        }
+    }
+    report(&problems);
+}
+
+/// A command that runs on may print nothing until it is stopped.
+fn has_result(scene: &mut Scene, example: &Example) -> bool {
+    match example.life {
+        Life::Ends => true,
+        Life::EndsAfterMinutes => false,
+        Life::RunsOn { .. } => {
+            let (run, _) = scene.run(example.line, example.life, Sink::File);
+            !run.stdout.is_empty()
+        }
+    }
+}
+
+/// A command that runs on must end too.
+fn check_full_disk(scene: &mut Scene, line: &str) -> Result<(), String> {
+    let (run, _) = scene.run(line, Life::Ends, Sink::FullDisk);
+    let said = run.said();
+    match run.ending {
+        Ending::Exited(status) if status.code() == Some(1) && said.contains("cannot write") => {
+            Ok(())
+        }
+        _ => Err(format!("does not fail at a full disk: {said}")),
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn every_command_fails_if_its_result_cannot_be_written() {
+    let mut scene = Scene::new();
+    let mut problems = Vec::new();
+    for command in Help::of_all_commands() {
+        for example in examples_of(&command) {
+            if is_server(example.line) || !has_result(&mut scene, example) {
+                continue;
+            }
+            let mut lines =
+                Vec::from(["", json_flag(&command)].map(|it| format!("{}{it}", example.line)));
+            lines.dedup();
+            for line in lines {
+                let mut results = vec![check_full_disk(&mut scene, &line)];
+                if !example.runs_on() {
+                    let (run, _) = scene.run(&line, example.life, Sink::ClosedPipe);
+                    results.push(
+                        run.check_success()
+                            .map_err(|it| format!("at a closed pipe {it}")),
+                    );
+                }
+                let failures = results.into_iter().filter_map(Result::err);
+                problems.extend(failures.map(|problem| format!("`{line}` {problem}")));
+            }
         }
     }
     report(&problems);

@@ -106,13 +106,12 @@ fn tools_end_quietly_on_a_closed_pipe_and_report_a_full_device() {
             "{arguments:?}"
         );
     }
-    let full = std::fs::File::options()
-        .write(true)
-        .open("/dev/full")
-        .unwrap();
-    let (code, errors) = run(&["config", "example"], full.into());
-    assert!(
-        code == Some(1) && errors.contains("cannot write"),
-        "{errors}"
-    );
+    for arguments in [&["config", "example"][..], &["--help"], &["--version"]] {
+        let full = std::fs::File::options().write(true).open("/dev/full");
+        let (code, errors) = run(arguments, full.unwrap().into());
+        assert!(
+            code == Some(1) && errors.contains("cannot write"),
+            "{arguments:?}: {errors}"
+        );
+    }
 }

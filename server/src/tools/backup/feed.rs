@@ -16,6 +16,7 @@ use super::run::{self, Outcome, Plan};
 use super::{BackupArgs, BackupError, incarnations, report, stop};
 use crate::core::export::Incarnation;
 use crate::driver::os::clock;
+use crate::driver::print;
 use crate::tools::archive::sweep::Sweep;
 use crate::tools::archive::{Archive, ArchiveError, Part};
 use crate::tools::progress::Progress;
@@ -81,6 +82,7 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
             .last
             .as_ref()
             .is_some_and(|last| last.manifest.is_final())
+            || print::has_failed()
         {
             return Ok(());
         }

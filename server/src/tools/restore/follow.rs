@@ -16,6 +16,7 @@ use super::{Node, RestoreError, keys};
 use crate::core::used_keys::UsedKeys;
 use crate::driver::os::clock;
 use crate::driver::os::signals::Interruption;
+use crate::driver::print;
 use crate::tools::archive::{Archive, ArchiveError};
 use crate::tools::files::{self, At as _, FileError};
 use crate::tools::progress::Progress;
@@ -95,6 +96,9 @@ pub(super) fn follow(
             Err(error) => return Err(RestoreError::Stopped(Box::new(error))),
         }
         follower.report();
+        if print::has_failed() {
+            return Ok(());
+        }
         let rested = follower.rest(pause);
         rested.map_err(|error| RestoreError::Stopped(Box::new(error.into())))?;
     }
@@ -114,7 +118,7 @@ fn end_on_request(root: PathBuf, interruption: Interruption, format: Format) {
             let line = "The standby stops, because another `biplane restore` finishes it.";
             tell_event(format, "handed_over", line);
         }
-        process::exit(0);
+        process::exit(print::has_failed().into());
     });
 }
 

@@ -74,6 +74,11 @@ const fn takes_minutes(line: &'static str) -> Example {
     }
 }
 
+/// Whether a command line runs nodes, and so has no result.
+pub(super) fn is_server(line: &str) -> bool {
+    matches!(line.split(' ').next(), Some("serve" | "dev"))
+}
+
 /// The commands that end by themselves and have no `--json`, each with the reason.
 pub(super) const WITHOUT_JSON: [(&str, &str); 2] = [
     (

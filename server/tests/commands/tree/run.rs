@@ -27,6 +27,14 @@ pub(super) enum Ending {
     },
 }
 
+/// Where standard output goes.
+#[derive(Clone, Copy)]
+pub(super) enum Sink {
+    File,
+    FullDisk,
+    ClosedPipe,
+}
+
 pub(super) struct Run {
     pub(super) ending: Ending,
     pub(super) stdout: String,
@@ -84,11 +92,18 @@ pub(super) fn nohup() -> Command {
 
 impl Run {
     /// Runs a command of [`nohup`] in `folder`, with one line of input.
-    pub(super) fn of(command: &mut Command, life: Life, folder: &Path) -> Self {
+    pub(super) fn of(command: &mut Command, life: Life, sink: Sink, folder: &Path) -> Self {
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| folder.join(name));
         let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap()).into_owned();
         command.current_dir(folder).stdin(Stdio::piped());
-        command.stdout(File::create(&stdout).unwrap());
+        let file = File::create(&stdout).unwrap();
+        match sink {
+            Sink::File => command.stdout(file),
+            Sink::FullDisk => {
+                command.stdout(File::options().write(true).open("/dev/full").unwrap())
+            }
+            Sink::ClosedPipe => command.stdout(std::io::pipe().unwrap().1),
+        };
         let mut group = Group::spawn(command.stderr(File::create(&stderr).unwrap()));
         let mut input = group.0.stdin.take();
         // A command that reads no input may have ended already.

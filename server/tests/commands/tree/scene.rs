@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::examples::Life;
-use super::run::{Group, Run, nohup};
+use super::run::{Group, Run, Sink, nohup};
 use crate::commands::site::{Site, isolate, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::ports::HeldPorts;
@@ -209,7 +209,7 @@ impl Scene {
     }
 
     /// Runs a command line in a new folder. Returns also the things that have gone meanwhile.
-    pub(super) fn run(&mut self, line: &str, life: Life) -> (Run, Vec<String>) {
+    pub(super) fn run(&mut self, line: &str, life: Life, sink: Sink) -> (Run, Vec<String>) {
         let place = TestFolder::new();
         let words = Vec::from_iter(line.split(' ').map(|word| self.expand(word, &place)));
         let mut command = nohup();
@@ -218,7 +218,7 @@ impl Scene {
             .env("BIPLANE_ADDRESS", &self.single.address)
             .env("BIPLANE_TOKEN", self.single.token())
             .env(SECRET_VARIABLE, SECRET);
-        let run = Run::of(&mut command, life, place.path());
+        let run = Run::of(&mut command, life, sink, place.path());
         let after = self.inventory();
         let lost = self.before.difference(&after).cloned().collect();
         if after != self.before {
