@@ -76,7 +76,7 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
     let mut board = Board::new(addresses);
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
-    signals::on_stop(move || {
+    signals::on_stop_of_nodes(move || {
         let _ = stop.send(Event::Stop);
     })
     .map_err(DevError::Signals)?;

@@ -2,6 +2,7 @@
 //!
 //! - A command that ends by itself prints JSON with `--json`, or has a stated reason not to.
 //! - Every command survives SIGHUP if it has inherited that signal as ignored, as under `nohup`.
+//!   All but the servers survive an ignored SIGINT too.
 //! - A command that destroys something says so in its help, its question and its result.
 //! - A result that cannot be written fails every command but the servers. A closed pipe does not.
 //!
@@ -127,10 +128,10 @@ fn check_survival(run: &Run) -> Result<(), String> {
     match run.ending {
         Ending::RunsOn { lost_processes: 0 } => Ok(()),
         Ending::RunsOn { lost_processes } => Err(format!(
-            "loses {lost_processes} of its processes at an ignored SIGHUP"
+            "loses {lost_processes} of its processes at an ignored signal"
         )),
         Ending::Exited(status) => Err(format!(
-            "does not survive an ignored SIGHUP ({status}): {}",
+            "does not survive an ignored signal ({status}): {}",
             run.said()
         )),
     }

@@ -9,27 +9,31 @@ use std::thread;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
-const STOP_SIGNALS: [i32; 3] = [SIGINT, SIGTERM, SIGHUP];
-
 /// Calls `stop` at SIGINT, SIGTERM and SIGHUP. The second one ends the process at once: an
-/// operator who asks twice does not want to wait for a drain. A SIGHUP that the process has
-/// inherited as ignored, as under `nohup`, stays ignored.
+/// operator who asks twice does not want to wait for a drain. A SIGHUP or SIGINT that the process
+/// has inherited as ignored, as under `nohup` or in a script's background job, stays ignored.
 ///
 /// # Errors
 /// What the operating system said when it refused the handler.
 pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
-    listen(stop, &[SIGHUP], false)
+    listen(stop, unless_ignored([SIGINT, SIGHUP]), false)
 }
 
-/// The same, but every signal that the process has inherited as ignored stays so. A shell has its
-/// background jobs ignore SIGINT.
-pub(crate) fn on_stop_unless_ignored(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
-    listen(stop, &STOP_SIGNALS, false)
+/// The same for a supervisor of nodes. They stop even at an ignored SIGINT, so it must too.
+pub(crate) fn on_stop_of_nodes(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+    // A handler would also end the ignore of SIGHUP for the child processes.
+    listen(stop, unless_ignored([SIGHUP]).chain([SIGINT]), false)
 }
 
-/// Like [`on_stop`], but SIGHUP reloads the certificates and the log level, also under `nohup`.
+/// The same for a node. SIGHUP reloads the certificates and the log level, also under `nohup`.
 pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
-    listen(stop, &[], true)
+    listen(stop, [SIGINT, SIGHUP], true)
+}
+
+fn unless_ignored(signals: impl IntoIterator<Item = i32>) -> impl Iterator<Item = i32> {
+    signals
+        .into_iter()
+        .filter(|signal| !super::platform::ignores_signal(*signal))
 }
 
 /// Puts off the first SIGINT or SIGTERM, so that a command can say how far it came. SIGHUP is left
@@ -41,9 +45,7 @@ impl Interruption {
     pub(crate) fn defer() -> io::Result<Self> {
         let caught = Arc::new(AtomicUsize::new(0));
         let is_second = Arc::new(AtomicBool::new(false));
-        // A shell has its background jobs ignore SIGINT.
-        let is_heeded = |signal: &i32| !super::platform::ignores_signal(*signal);
-        for signal in [SIGINT, SIGTERM].into_iter().filter(is_heeded) {
+        for signal in unless_ignored([SIGINT, SIGTERM]) {
             signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_second))?;
             signal_hook::flag::register(signal, Arc::clone(&is_second))?;
             signal_hook::flag::register_usize(signal, Arc::clone(&caught), signal as usize)?;
@@ -62,16 +64,13 @@ impl Interruption {
     }
 }
 
+/// Handles SIGTERM, SIGXFSZ and `others`.
 fn listen(
     mut stop: impl FnMut() + Send + 'static,
-    ignorable: &[i32],
+    others: impl IntoIterator<Item = i32>,
     reloads: bool,
 ) -> io::Result<()> {
-    // A handler would also end the ignore for child processes, such as the nodes of `dev`.
-    let is_heeded =
-        |signal: &i32| !(ignorable.contains(signal) && super::platform::ignores_signal(*signal));
-    let heeded = STOP_SIGNALS.into_iter().filter(is_heeded);
-    let mut signals = Signals::new(heeded.chain([SIGXFSZ]))?;
+    let mut signals = Signals::new([SIGTERM, SIGXFSZ].into_iter().chain(others))?;
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {

@@ -138,7 +138,7 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
     // A member that does not leave would keep its partitions until its lease ends.
     if args.follow || args.group.is_some() {
         let asked = Arc::clone(&is_stopped);
-        signals::on_stop_unless_ignored(move || asked.store(true, Ordering::Relaxed))
+        signals::on_stop(move || asked.store(true, Ordering::Relaxed))
             .map_err(|error| format!("cannot listen for signals: {error}"))?;
     }
     if args.group.is_some() {

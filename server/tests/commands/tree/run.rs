@@ -1,4 +1,5 @@
-//! Runs a command as `nohup` does, while its process group gets one SIGHUP after another.
+//! Runs a command as `nohup` in the background of a script does, while its process group gets one
+//! ignored signal after another.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -81,18 +82,24 @@ impl Drop for Group {
     }
 }
 
-/// The program under test, with SIGHUP ignored. The file `ignoring` appears in its working
-/// directory once the signal is safe to send.
+/// The program under test, with SIGHUP and SIGINT ignored. The file `ignoring` appears in its
+/// working directory once the signals are safe to send.
 pub(super) fn nohup() -> Command {
     let mut shell = Command::new("sh");
-    shell.args(["-c", "trap '' HUP; : > ignoring; exec \"$0\" \"$@\""]);
+    shell.args(["-c", "trap '' HUP INT; : > ignoring; exec \"$0\" \"$@\""]);
     shell.arg(server::program_under_test());
     shell
 }
 
 impl Run {
     /// Runs a command of [`nohup`] in `folder`, with one line of input.
-    pub(super) fn of(command: &mut Command, life: Life, sink: Sink, folder: &Path) -> Self {
+    pub(super) fn of(
+        command: &mut Command,
+        life: Life,
+        sink: Sink,
+        signals: &[Signal],
+        folder: &Path,
+    ) -> Self {
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| folder.join(name));
         let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap()).into_owned();
         command.current_dir(folder).stdin(Stdio::piped());
@@ -124,7 +131,7 @@ impl Run {
             if let Some(status) = group.0.try_wait().unwrap() {
                 break Ending::Exited(status);
             }
-            group.signal(Signal::HUP);
+            signals.iter().for_each(|signal| group.signal(*signal));
             let said = || [read(&stdout), read(&stderr)].concat();
             match &at_work {
                 None if sign.is_some_and(|sign| said().to_lowercase().contains(sign)) => {

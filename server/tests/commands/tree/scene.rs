@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::examples::Life;
+use super::examples::{Life, is_server};
 use super::run::{Group, Run, Sink, nohup};
 use crate::commands::site::{Site, isolate, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
@@ -218,7 +219,12 @@ impl Scene {
             .env("BIPLANE_ADDRESS", &self.single.address)
             .env("BIPLANE_TOKEN", self.single.token())
             .env(SECRET_VARIABLE, SECRET);
-        let run = Run::of(&mut command, life, sink, place.path());
+        let signals: &[Signal] = if is_server(line) {
+            &[Signal::HUP]
+        } else {
+            &[Signal::HUP, Signal::INT]
+        };
+        let run = Run::of(&mut command, life, sink, signals, place.path());
         let after = self.inventory();
         let lost = self.before.difference(&after).cloned().collect();
         if after != self.before {
