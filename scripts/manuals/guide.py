@@ -248,7 +248,7 @@ def recreated_topic(box: Sandbox, project: Project) -> None:
     for name, work in WORKERS.items():
         worker = box.start(f"env {project.command(work)}")
         reach_each(box, [worker], f"old-{name}")
-        box.run("biplane topic delete cafe orders --yes")
+        box.run("biplane topic delete cafe orders --yes --allow-members")
         box.run("biplane topic create cafe orders --partitions 3")
         # The rights went with the former topic.
         worker.says("joining again after: Unauthorized")

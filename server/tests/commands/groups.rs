@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::site::{Site, assert_fails, numbers, printed};
+use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::web::{self, WebRequest};
 use crate::support::{sdk, wait_until};
@@ -173,7 +174,7 @@ async fn a_purge_and_a_deletion_name_the_live_members() {
     for (words, code) in [
         ("topic delete 0 0", 1),
         ("topic purge s t --yes", 0),
-        ("stream delete s --yes", 0),
+        ("stream delete s --yes --allow-members", 0),
     ] {
         let output = site.output(words);
         let told = String::from_utf8(output.stderr).unwrap();
@@ -189,4 +190,34 @@ async fn a_purge_and_a_deletion_name_the_live_members() {
             "{told}"
         );
     }
+}
+
+#[test]
+fn a_deletion_is_refused_while_a_group_has_members() {
+    let site = Site::start(1);
+    site.run("topic create s idle");
+    site.run("topic create s t");
+    site.run("consume s t --group g");
+    let mut member = None;
+    let join = || {
+        member = Some(Background::start(
+            &mut site.command("consume s t --group g --follow"),
+        ));
+        wait_for_members(&site, 1);
+    };
+    let asking = site.command("topic delete s t");
+    let (is_done, screen) = site.on_terminal_after(&asking, "[y/N]", join, "y\n");
+    assert!(!is_done && screen.contains("has members"), "{screen}");
+
+    // This user may not list clients, and so reads the groups of each topic.
+    let manager = site.secret("user create team --manage s --with-token");
+    for token in [site.token(), &manager] {
+        for words in ["topic delete s t", "stream delete s"] {
+            let refused = site.output(&format!("{words} --yes --token={token}"));
+            assert_fails(refused, 1, "stop them, or pass --allow-members");
+        }
+    }
+    site.run("topic delete s idle --yes");
+    site.run("topic delete s t --yes --allow-members");
+    drop(member);
 }

@@ -198,7 +198,7 @@ fn running_commands_follow_their_topic_and_not_its_id() {
     site.run("topic alter s u --name v");
     site.run("topic create s u");
     pass("its name is taken", "v");
-    site.run("topic delete s v --yes");
+    site.run("topic delete s v --yes --allow-members");
     site.run("topic create s invoices");
     site.run("topic create s v");
     pass("created again", "v");

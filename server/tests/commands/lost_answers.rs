@@ -196,7 +196,8 @@ impl Scene {
         ] {
             let create = format!("user create {user} --manage {scope} --with-token");
             let token = self.site.secret(&create);
-            self.run(&format!("{words} --yes --token={token}"));
+            // The killed member may have joined again before it ended.
+            self.run(&format!("{words} --yes --allow-members --token={token}"));
             self.site.run(&format!("user delete {user} --yes"));
         }
         assert_fails(self.site.output("stream delete s --yes"), 1, "no stream");

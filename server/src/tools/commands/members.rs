@@ -1,19 +1,62 @@
-//! The members of consumer groups: who they are, and the warning before a purge or a deletion.
-//! Offsets begin at 0 again after those, and a running official client drops those it has seen.
+//! The members of consumer groups: who they are, the warning before a purge, and the refusal of a
+//! deletion. Offsets can begin at 0 again after those, and a running official client drops those it
+//! has seen.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::tools::connect::Cluster;
+use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::names::Target;
 use crate::tools::status::table::{items, number};
 use crate::tools::words;
 
 /// The most members or groups that the warning names.
 const NAMED_MAX: usize = 20;
-/// The most topics whose groups are read, at one request each.
-const TOPICS_MAX: usize = 100;
+
+// A doc comment would become the help of each command that has this.
+#[derive(clap::Args)]
+pub(super) struct MemberCheck {
+    /// Delete even if a consumer group has members. They may skip the first messages of a new topic
+    /// with the same name
+    #[arg(long)]
+    allow_members: bool,
+}
+
+impl MemberCheck {
+    /// Succeeds if `topics` may be deleted, and `consent` succeeds.
+    pub(super) fn require(
+        &self,
+        cluster: &Cluster,
+        stream: &Target,
+        topics: &[&Value],
+        consent: impl FnOnce() -> Outcome<()>,
+    ) -> Outcome<()> {
+        if self.allow_members {
+            warn(cluster, stream, topics);
+            return consent();
+        }
+        let refuse_members = || -> Outcome<()> {
+            let lines = live(cluster, stream, topics)?;
+            if lines.is_empty() {
+                return Ok(());
+            }
+            advise(&lines);
+            Err(
+                "nothing was changed: a group has members; stop them, or pass --allow-members"
+                    .into(),
+            )
+        };
+        refuse_members()?;
+        if !topics.is_empty() {
+            // Consumers outside a group cannot be seen.
+            advise(&[]);
+        }
+        consent()?;
+        // A consumer may have joined while the question waited.
+        refuse_members()
+    }
+}
 
 /// Lists all group members; `None` if the user lacks the permission. That is checked first, because
 /// a refused request would count towards an alert.
@@ -63,21 +106,28 @@ pub(super) fn of_group(cluster: &Cluster, names: [&Value; 3]) -> Vec<Value> {
 
 /// Tells the user to stop the consumers of `topics`, and names the members that the user may see.
 pub(super) fn warn(cluster: &Cluster, stream: &Target, topics: &[&Value]) {
-    if topics.is_empty() {
-        return;
+    if !topics.is_empty() {
+        advise(&live(cluster, stream, topics).unwrap_or_default());
     }
+}
+
+fn advise(lines: &[String]) {
     words::complain(
         "stop the consumers first: offsets begin at 0 again after a purge or in a new topic, and a \
          running consumer skips those that it has seen",
     );
-    let path = format!("/streams/{}", stream.segment());
-    let lines = members(cluster, &path, topics).unwrap_or_else(|| groups(cluster, &path, topics));
     for line in lines.iter().take(NAMED_MAX) {
         words::complain(line);
     }
     if lines.len() > NAMED_MAX {
         words::complain(format_args!("and {} more", lines.len() - NAMED_MAX));
     }
+}
+
+/// A line for each member of a group of `topics`, or else for each such group with members.
+fn live(cluster: &Cluster, stream: &Target, topics: &[&Value]) -> Outcome<Vec<String>> {
+    let path = format!("/streams/{}", stream.segment());
+    members(cluster, &path, topics).map_or_else(|| groups(cluster, &path, topics), Ok)
 }
 
 /// A line for each member; `None` if the user may not list clients.
@@ -99,12 +149,15 @@ fn members(cluster: &Cluster, stream_path: &str, topics: &[&Value]) -> Option<Ve
 }
 
 /// A line for each group with members that the user may read.
-fn groups(cluster: &Cluster, stream_path: &str, topics: &[&Value]) -> Vec<String> {
+fn groups(cluster: &Cluster, stream_path: &str, topics: &[&Value]) -> Outcome<Vec<String>> {
     let mut lines = Vec::new();
-    for topic in topics.iter().take(TOPICS_MAX) {
+    for topic in topics {
         let path = format!("{stream_path}/topics/{}/consumer-groups", topic["id"]);
-        let Ok(groups) = cluster.read(&path) else {
-            break;
+        let groups = match cluster.read(&path) {
+            // This user may not delete the topic either.
+            Err(error) if error.has_status(403) => break,
+            Err(error) if error.has_status(404) || error.is_missing_topic() => continue,
+            groups => groups?,
         };
         for group in items(&groups).filter(|group| group["members_count"] != 0) {
             let members = words::counted(number(&group["members_count"]), "live member");
@@ -114,5 +167,5 @@ fn groups(cluster: &Cluster, stream_path: &str, topics: &[&Value]) -> Vec<String
             ));
         }
     }
-    lines
+    Ok(lines)
 }

@@ -14,7 +14,7 @@ use crate::tools::words;
 pub(super) enum StreamCommand {
     /// List the streams that you may see, with their topics, messages and size
     List(Common),
-    /// Delete a stream with all its topics and their messages. Stop their consumers first
+    /// Delete a stream with all its topics and their messages, unless a group has members
     Delete(DeleteArgs),
 }
 
@@ -25,6 +25,8 @@ pub(super) struct DeleteArgs {
     stream: String,
     #[command(flatten)]
     numbers: Numbers,
+    #[command(flatten)]
+    members: members::MemberCheck,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -53,9 +55,9 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let topics = words::counted(number(&stream["topics_count"]), "topic");
     let messages = words::messages(number(&stream["messages_count"]));
     let action = format!("delete stream {name:?} with {topics} and {messages}");
-    members::warn(&cluster, &target, &Vec::from_iter(items(&stream["topics"])));
-    args.consent
-        .require_for(&cluster, &path, &stream, &action)?;
+    let records = Vec::from_iter(items(&stream["topics"]));
+    let consent = || args.consent.require_for(&cluster, &path, &stream, &action);
+    args.members.require(&cluster, &target, &records, consent)?;
     cluster.delete(&stream, &format!("/streams/{}", stream["id"]))?;
     let json = json!({ "stream": name, "deleted": true });
     args.common.show(&json, || {

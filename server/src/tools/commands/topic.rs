@@ -46,10 +46,10 @@ pub(super) enum TopicCommand {
     /// Copy the messages, options and groups of a topic from this or another cluster, a backup, or
     /// Apache Iggy. Exit code 0: complete; 1: run it again; 3: the topics do not match
     Copy(Box<copy::CopyArgs>),
-    /// Delete a topic with its messages and its consumer groups. Stop its consumers first
+    /// Delete a topic with its messages and its consumer groups, unless a group has members
     Delete(DeleteArgs),
     /// Delete all messages of a topic, and keep the topic. Stop its consumers first
-    Purge(DeleteArgs),
+    Purge(PurgeArgs),
     /// List the topics that you may see
     List(ListArgs),
 }
@@ -133,6 +133,18 @@ pub(super) struct AlterArgs {
 
 #[derive(Args)]
 pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    topic_address: TopicArgs,
+    #[command(flatten)]
+    members: members::MemberCheck,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args)]
+pub(super) struct PurgeArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -492,10 +504,11 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let topic_address = &named(topic_address, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
     let action = format!("delete {topic_address} and its consumer groups, with {messages}");
-    members::warn(&cluster, &topic_address.stream, &[&topic]);
-    args.consent
-        .require_for(&cluster, &path_of(topic_address, &topic), &topic, &action)?;
-    let deleted = cluster.delete(&topic, &path_of(topic_address, &topic));
+    let path = path_of(topic_address, &topic);
+    let consent = || args.consent.require_for(&cluster, &path, &topic, &action);
+    args.members
+        .require(&cluster, &topic_address.stream, &[&topic], consent)?;
+    let deleted = cluster.delete(&topic, &path);
     deleted.map_err(|error| topic_address.explain(error, "manage"))?;
     let json =
         json!({ "stream": topic_address.stream.word(), "topic": topic["name"], "deleted": true });
@@ -505,7 +518,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     Ok(())
 }
 
-fn purge(args: &DeleteArgs) -> Outcome<()> {
+fn purge(args: &PurgeArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let topic_address = &args
         .topic_address
