@@ -11,6 +11,7 @@ mod login;
 mod memory;
 mod neighbours;
 mod nodes;
+mod outdated_clients;
 mod output;
 mod readers;
 mod segments;

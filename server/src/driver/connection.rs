@@ -4,6 +4,7 @@
 //! The only protocol rule here concerns frames that are not requests: they are dropped, or the
 //! connection is closed (chapter 07 section 3.1).
 
+mod outdated;
 pub(crate) mod quic_listener;
 mod quic_reset;
 mod quic_settings;
@@ -20,9 +21,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use biplane_wire::response::TransportKind;
+use futures::channel::oneshot;
 use futures::future::{Either, select};
 use tracing::{debug, trace, warn};
 
+pub(crate) use self::outdated::OutdatedClients;
 pub(crate) use self::replies::{Handle, HttpReply};
 pub(crate) use self::requests::REQUESTS_MAX;
 use self::requests::{Requests, Ticket};
@@ -101,6 +104,8 @@ pub(crate) struct ListenerState {
     pub(crate) closing: AtomicBool,
     /// Frames dropped because they are no requests.
     pub(crate) refused: RefusalCounts,
+    /// The log of clients whose protocol is too old.
+    pub(crate) outdated: OutdatedClients,
     /// Memory of received frames.
     pub(crate) frames: Arc<FramePool>,
     /// The limits on the clients' connections and memory.
@@ -216,6 +221,14 @@ impl Outgoing {
         match self {
             Self::Bytes(writer) => writer.write_batch(batch).await,
             Self::Messages(writer) => writer.write_batch(batch).await,
+        }
+    }
+
+    /// Writes bytes that are no frame.
+    async fn write_bytes(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        match self {
+            Self::Bytes(writer) => writer.write_batch(&[bytes]).await,
+            Self::Messages(writer) => writer.write_bytes(bytes).await,
         }
     }
 
@@ -373,19 +386,26 @@ async fn run(
     if !state.events.send(opened).await {
         return;
     }
+    let (refuse, refusal) = oneshot::channel();
     let writer = seat.spawn(replies::write(
         id,
         outgoing,
         outlet,
+        refusal,
         listening,
         Arc::clone(&state),
     ));
-    let reading = Requests::new(id, incoming, client, Requests::share(&state), &state).run(&socket);
+    let mut requests = Requests::new(id, incoming, client, Requests::share(&state), &state);
     // A client that has only stopped sending may still read what is queued for it.
-    let ended = match client.unless_closed(reading).await {
+    let ended = match client.unless_closed(requests.run(&socket)).await {
         Some(()) => Shutdown::Read,
         None => Shutdown::Both,
     };
+    if requests.is_outdated() {
+        state.outdated.report(address);
+        let _ = refuse.send(outdated::REFUSAL);
+    }
+    drop(requests);
     client.close();
     trace!(connection = id, %address, "client connection ended");
     let closed = ClientEvent::Input(id, ClientInput::Closed);

@@ -194,6 +194,14 @@ impl Link {
         Ok(Message::from_bytes(&frame).expect("a frame"))
     }
 
+    /// A reply of `count` bytes, below 126, that has no header.
+    pub(crate) fn short_answer(&mut self, count: u8) -> Vec<u8> {
+        if self.is_websocket {
+            assert_eq!(self.bytes(2).expect("a message"), [0x82, count]);
+        }
+        self.bytes(count.into()).expect("a reply")
+    }
+
     pub(crate) fn status(&mut self) -> u32 {
         self.answer()
             .expect("a reply")

@@ -298,3 +298,12 @@ fn a_node_that_cannot_serve_quic_says_why_and_serves_the_rest() {
         assert!(log.lines().any(says), "{log}");
     }
 }
+
+#[test]
+fn a_client_of_an_outdated_protocol_gets_an_error_and_loses_its_connection() {
+    let site = Site::start("");
+    let quic = site.connect();
+    let reply = soon(quic.exchange(&[4, 0, 0, 0, 1, 0, 0, 0]));
+    assert_eq!(reply, Some(vec![7, 0, 0, 0, 0, 0, 0, 0]));
+    soon(quic.0.closed());
+}

@@ -28,7 +28,7 @@ use tracing::{debug, trace};
 use super::quic_settings::Windows;
 use super::replies::{self, Outlet};
 use super::requests::Requests;
-use super::{ClientEvent, Incoming, ListenerState};
+use super::{ClientEvent, Incoming, ListenerState, outdated};
 use crate::core::{ClientFrame, ClientInput, ConnectionId, is_bind, is_cancel};
 use crate::driver::limits::{Client, Lease, Registration, SMALL_REQUEST_MAX, Share};
 use crate::driver::net::vectored::Slices as _;
@@ -125,6 +125,8 @@ enum Event {
     Accepted(SendStream, RecvStream),
     /// `None` for a stream that holds no request.
     Read(SendStream, Option<RequestHeader>),
+    /// The stream holds a request of an outdated protocol, and its refusal.
+    Outdated(SendStream),
     Frame(ClientFrame),
     Delivered,
     Alarm,
@@ -191,6 +193,12 @@ impl<'a> Streams<'a> {
                     self.grant().await;
                 }
             }
+            Event::Outdated(send) => {
+                let link = self.link;
+                link.state.outdated.report(link.connection.remote_address());
+                self.finish(send, None);
+                return None;
+            }
             Event::Frame(frame) => {
                 self.answer(frame).await;
                 self.grant().await;
@@ -231,7 +239,7 @@ impl<'a> Streams<'a> {
         .await
     }
 
-    fn read(&mut self, send: SendStream, stream: RecvStream) {
+    fn read(&mut self, mut send: SendStream, stream: RecvStream) {
         let link = self.link;
         let source = Incoming::Stream(Source {
             stream,
@@ -246,7 +254,14 @@ impl<'a> Streams<'a> {
         });
         let share = Arc::clone(&self.share);
         let mut requests = Requests::new(link.id, source, link.client, share, link.state);
-        let read = async move { Event::Read(send, requests.pass_on().await.flatten()) };
+        let read = async move {
+            let request = requests.pass_on().await.flatten();
+            if requests.is_outdated() {
+                let _ = send.write_all(&outdated::REFUSAL).await;
+                return Event::Outdated(send);
+            }
+            Event::Read(send, request)
+        };
         self.reading.push(read.boxed());
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_partition_plane::BodyPart;
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 
 use super::requests::Ticket;
@@ -265,11 +266,13 @@ impl Drop for Handle {
     }
 }
 
-/// Writes until the queue is closed and empty or the socket fails, then ends the connection.
+/// Writes until the queue is closed and empty or the socket fails, then ends the connection. A
+/// `refusal` for an outdated client is written last.
 pub(super) async fn write(
     id: ConnectionId,
     mut writer: Outgoing,
     outlet: Outlet,
+    mut refusal: oneshot::Receiver<[u8; 8]>,
     listening: Listening,
     state: Arc<ListenerState>,
 ) {
@@ -281,6 +284,14 @@ pub(super) async fn write(
         let written = batch.iter().map(ClientFrame::size).sum();
         batch.clear();
         outlet.written(id, written, &state).await;
+    }
+    if let Ok(Some(bytes)) = refusal.try_recv() {
+        // Boxed, so that it adds no memory to every connection.
+        Box::pin(runtime::timeout(
+            state.close_grace,
+            writer.write_bytes(&bytes),
+        ))
+        .await;
     }
     listening.end_if_closing(&state).await;
     let _ = runtime::timeout(state.close_grace, writer.close()).await;

@@ -10,6 +10,7 @@ use biplane_wire::{
 };
 use tracing::{debug, warn};
 
+use super::outdated::FirstBytes;
 use super::{ClientEvent, Incoming, ListenerState};
 use crate::core::{ClientInput, ConnectionId};
 use crate::driver::limits::{
@@ -45,6 +46,8 @@ pub(super) struct Requests<'a> {
     /// itself.
     socket: Option<&'a TcpStream>,
     deframer: Deframer,
+    /// Until the first header has arrived, unless the client has logged in.
+    first_bytes: Option<FirstBytes>,
     /// What this connection may have in flight, and the least that a request takes of it.
     own: Arc<Share>,
     cost_min: usize,
@@ -79,6 +82,7 @@ impl<'a> Requests<'a> {
             incoming,
             socket: None,
             deframer,
+            first_bytes: (!client.is_logged_in()).then(FirstBytes::default),
             own,
             cost_min: capacity(state) / REQUESTS_MAX,
             buffer: None,
@@ -86,20 +90,33 @@ impl<'a> Requests<'a> {
     }
 
     /// Reads until the stream ends, the client breaks a rule, or the node is gone.
-    pub(super) async fn run(mut self, socket: &'a TcpStream) {
+    pub(super) async fn run(&mut self, socket: &'a TcpStream) {
         self.socket = Some(socket);
         while self.pass_on().await.is_some() {}
+    }
+
+    /// Whether the client has sent a request of an outdated protocol. Nothing more is read then.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.rest_of_outdated_request() == Some(0)
+    }
+
+    fn rest_of_outdated_request(&self) -> Option<usize> {
+        self.first_bytes.as_ref()?.rest_of_outdated_request()
     }
 
     /// Reads one frame. Returns its header if it was a request and the node has it, and `None` when
     /// nothing more can be read.
     pub(super) async fn pass_on(&mut self) -> Option<Option<RequestHeader>> {
         let size = loop {
-            match self.deframer.announced() {
-                Some(size) => break size,
-                None => self.fill().await?,
+            match (self.rest_of_outdated_request(), self.deframer.announced()) {
+                (Some(0), _) => return None,
+                (None, Some(size)) => break size,
+                // An outdated request is read to its end too, because a close with unread bytes
+                // would reset the connection, and lose the refusal.
+                _ => self.fill().await?,
             }
         };
+        self.first_bytes = None;
         let size_max = self
             .incoming
             .size_max()
@@ -203,6 +220,9 @@ impl<'a> Requests<'a> {
         let limits = &self.state.limits;
         let received = self.incoming.read(room, &limits.counts).await?;
         let is_full = received == room.len();
+        if let Some(first_bytes) = &mut self.first_bytes {
+            first_bytes.record(&room[..received]);
+        }
         self.deframer.advance(received);
         if is_full && self.buffer.is_none() && self.client.is_logged_in() {
             self.buffer = limits.buffers.try_take(STAGING_SIZE - SMALL_FRAME_SIZE_MAX);

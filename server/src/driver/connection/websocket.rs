@@ -382,6 +382,14 @@ impl Outgoing {
         Ok(())
     }
 
+    /// Writes `bytes` as a message.
+    pub(super) async fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let slices = [IoSlice::new(bytes)];
+        let mut gathered = Vec::new();
+        fragments(&slices, self.limits.frame, &mut gathered);
+        self.writer.lock().await.write_batch(&gathered).await
+    }
+
     /// Closes the WebSocket in an orderly way.
     pub(super) async fn close(&mut self) {
         let mut writer = self.writer.lock().await;

@@ -29,6 +29,12 @@ impl Slices for Message {
     }
 }
 
+impl Slices for &[u8] {
+    fn append<'a>(&'a self, out: &mut Vec<IoSlice<'a>>) {
+        out.push(IoSlice::new(self));
+    }
+}
+
 /// Writes all frames of `batch`.
 ///
 /// Inside TLS the same call fills whole records from many frames; one write a frame would cost a

@@ -26,7 +26,7 @@ use crate::core::boot::{self, formats};
 use crate::core::root_checksums::RootChecksums;
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
-use crate::driver::connection::{self, ListenerKind, ListenerState, websocket};
+use crate::driver::connection::{self, ListenerKind, ListenerState, OutdatedClients, websocket};
 use crate::driver::http::{HttpListener, Tokens, WebSetup};
 use crate::driver::limits::descriptors::Plan;
 use crate::driver::limits::{self, Limits};
@@ -233,6 +233,7 @@ impl Node {
             threads: Threads::start(&cpus, &limits)?,
             limits,
             refused: RefusalCounts::default(),
+            outdated: OutdatedClients::default(),
             accepted: AtomicU64::new(0),
         });
         let min_free = config.safety().min_free_space;
