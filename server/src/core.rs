@@ -31,7 +31,7 @@
 //! | `export` | answers `biplane backup` from committed metadata and the shards; no state |
 //! | `monitor` | readiness, counters, stalled groups and what was logged; only reads the planes |
 //! | `orphan_offsets` | the periodic search for the offsets of deleted consumer groups |
-//! | `retention` | runs that search, and surveys topics across the shards; no state |
+//! | `periodic_checks` | what needs all shards at once: readiness, that search, topic surveys |
 //! | `stop` | the phase of a graceful stop |
 //! | `topology` | translates committed metadata into inputs of the shards; no state |
 //!
@@ -67,8 +67,8 @@ pub(crate) mod monitor;
 pub mod network;
 mod open;
 mod orphan_offsets;
+mod periodic_checks;
 mod progress_counters;
-mod retention;
 pub(crate) mod root_checksums;
 pub(crate) mod root_password_reset;
 mod setup;
@@ -104,7 +104,7 @@ pub use self::io::{
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
 };
 pub use self::monitor::Health;
-use self::monitor::{Monitor, NodeConditions, Planes};
+use self::monitor::{Monitor, Planes};
 use self::network::{Network, RoundTrips};
 pub use self::open::OpenFailure;
 pub(crate) use self::open::damaged_files;
@@ -360,30 +360,6 @@ impl Core {
                 self.monitor.flush_log();
                 out.push(Output::Stopped { is_clean });
             }
-        }
-    }
-
-    /// Checks readiness now or, if a shard is lent, at the end of the first batch that finds all
-    /// shards back.
-    fn check_health(&mut self, out: &mut Vec<Output>) {
-        let planes = Planes::of(&self.metadata, &self.shards);
-        self.is_health_check_due = planes.is_none();
-        let peer_mismatch = self.agreement.unready_reason();
-        let conditions = NodeConditions {
-            stopping: self.stop.is_stopping(),
-            disk_full: self.is_disk_full,
-            lost_file: self.agreement.lost_file(),
-            disk_stalled: self.agreement.is_stalled(),
-            disk_failure: self.backlog.failure(),
-            peer_mismatch: peer_mismatch.as_ref(),
-        };
-        let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
-        out.extend(changed.map(Output::Health));
-        let running = planes.filter(|_| !self.stop.is_stopping());
-        let inputs = running.map(|planes| retention::inputs(planes, &mut self.orphans, self.tick));
-        for input in inputs.unwrap_or_default() {
-            self.queue_shard(input);
-            self.run(out);
         }
     }
 
