@@ -212,6 +212,7 @@ impl Scene {
     /// Runs a command line in a new folder. Returns also the things that have gone meanwhile.
     pub(super) fn run(&mut self, line: &str, life: Life, sink: Sink) -> (Run, Vec<String>) {
         let place = TestFolder::new();
+        let user = self.get("/users/ada");
         let words = Vec::from_iter(line.split(' ').map(|word| self.expand(word, &place)));
         let mut command = nohup();
         isolate(&mut command, &self.single.cluster.folder().join("home"))
@@ -227,7 +228,8 @@ impl Scene {
         let run = Run::of(&mut command, life, sink, signals, place.path());
         let after = self.inventory();
         let lost = self.before.difference(&after).cloned().collect();
-        if after != self.before {
+        // The inventory has no rights, and a revocation can be made only once.
+        if after != self.before || self.get("/users/ada") != user {
             self.furnish();
         }
         (run, lost)
