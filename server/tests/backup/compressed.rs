@@ -52,7 +52,7 @@ fn a_compressed_backup_has_the_same_content_in_less_space() {
     assert!(zstd::decode_all(&frame[..]).unwrap() == twin);
     Site::restored(1, &small).assert_holds(&site.content(0));
     let manifest = fs::read_to_string(plain.join("backup.manifest")).unwrap();
-    assert!(!manifest.contains("compress") && format(&plain) == "1");
+    assert!(!manifest.contains("compress") && format(&plain) == "3");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_run_without_the_choice_takes_no_compressed_file_of_an_interrupted_one() {
         fs::write(path, bytes).unwrap();
     }
     succeeds(&mut site.backup(&backup));
-    assert_eq!((counts(&backup), format(&backup).as_str()), ([1, 0], "1"));
+    assert_eq!((counts(&backup), format(&backup).as_str()), ([1, 0], "3"));
 }
 
 #[test]
