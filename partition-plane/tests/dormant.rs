@@ -264,7 +264,7 @@ fn a_power_cut_at_any_step_of_the_first_persisted_send_loses_no_acknowledged_mes
         let mut world = world_of(TopicOptions::persisted(), 1);
         world.tick(20);
         (0..3).for_each(|at| world.hold(at, |_| true));
-        let token = world.submit(0, send_request(0x77, 1, &[first.1.clone()]));
+        let token = world.submit(0, send_request(0x77, 1, std::slice::from_ref(&first.1)));
         for step in 0..steps {
             world.release_first(step % 3);
             world.settle();

@@ -11,7 +11,6 @@ use super::site::{Site, TOPICS, assert_says, files, program, succeeds};
 use crate::support::deployment::{Deployment, LOG_FILES, Listener, Setup};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
-/// It has no checksum: docs/reference/known-gaps.md says why.
 
 /// Nodes with all listeners, log files and encryption. None runs yet.
 fn site_with_all_files(nodes: usize) -> Site {

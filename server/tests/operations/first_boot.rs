@@ -73,7 +73,7 @@ fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming()
 /// The archive has the folders as the test above stops them on that build.
 #[test]
 fn a_first_boot_that_an_older_build_left_without_a_quorum_is_resumed() {
-    let mut cluster = Deployment::new(Setup {
+    let cluster = Deployment::new(Setup {
         root_hash: RootHash::Real,
         ..Setup::new(3)
     });
