@@ -263,7 +263,12 @@ impl Client {
         contents
     }
 
-    fn poll(&mut self, node: u8, topic: u32, from: PollFrom) -> Option<Vec<(u32, u64, u128)>> {
+    pub(super) fn poll(
+        &mut self,
+        node: u8,
+        topic: u32,
+        from: PollFrom,
+    ) -> Option<Vec<(u32, u64, u128)>> {
         let query = PollCall {
             consumer: 0,
             as_group: false,

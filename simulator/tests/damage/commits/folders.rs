@@ -3,6 +3,7 @@
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb};
 use biplane_partition_plane::offline::uses_shared_commits;
 use biplane_simulator::disk::{BrokenAccess, CrashMode};
+use biplane_simulator::machine::PollFrom;
 use biplane_simulator::play::Entries;
 
 use super::has_pending_commits;
@@ -189,8 +190,8 @@ fn commits_wait_in_the_redo_files_of_a_full_disk_without_its_reserve() {
         node.play().crash(0, CrashMode::LoseAll);
         assert_eq!(node.start(), Ok(false), "the disk is full");
         assert!(node.play().is_running(0) && has_pending_commits(&mut node));
-        let served = node.client.read(0);
-        node.compare(&served).unwrap();
+        // The partition cannot open, and must not look empty.
+        assert_eq!(node.client.poll(0, 0, PollFrom::First), None);
     }
     node.play().fill_disk(0, false);
     perform(&mut node, &[Step::Wait(3_000)]);
