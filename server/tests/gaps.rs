@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use iggy::prelude::{IggyClient, PollingStrategy};
 
 use crate::backup::site::{Content, STREAM, Site, TOPICS, files, messages, program, succeeds};
+use crate::operations::first_boot::WAITS_FOR_ALL;
 use crate::support::deployment::LIMIT;
 use crate::support::server::old_program;
 use crate::support::wait_until;
@@ -151,6 +152,7 @@ fn an_order_to_lead_after_a_kill_of_all_nodes_reuses_no_offset() {
 fn a_cluster_whose_third_node_has_never_started_reuses_no_offset() {
     let mut site = Site::new(3);
     write_only_at_stops(&mut site);
+    site.cluster.set_all(WAITS_FOR_ALL, "false");
     site.cluster.start_each(&[0, 1]);
     site.cluster.wait_all_ready();
     site.renew_token();

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{command, http, log_in, one_leader_among, wait_reason, wait_warning};
 use crate::backup::site::{Site, TOPICS, assert_says, succeeds};
+use crate::operations::first_boot::WAITS_FOR_ALL;
 use crate::support::dev_cluster::text;
 use crate::support::{PASSWORD, USER};
 
@@ -69,6 +70,7 @@ fn the_default_credentials_open_no_cluster_that_has_others() {
 fn at_a_first_boot_the_majority_chooses_the_root_user() {
     let mut site = Site::new(3);
     set_root(&mut site, 0, USER, "stray");
+    site.cluster.set_all(WAITS_FOR_ALL, "false");
     site.cluster.start_all();
     site.cluster.wait_all_ready();
     for node in 0..3 {

@@ -37,7 +37,7 @@ fn overtake_a_run(known: u64) {
     site.cluster.set_all(INTERVAL, "100ms");
     site.start();
     site.create_topics();
-    succeeds(&mut alter(&site, TOPICS[1], ["--max-size", "3MiB"]));
+    succeeds(&mut alter(&site, TOPICS[1], ["--max-size", "1MiB"]));
     // The checks of these keep all workers of the run waiting.
     for partition in [
         (TOPICS[0], 0),

@@ -157,7 +157,7 @@ fn follow_and_finish(compress: bool) {
         generations.push(run(site));
         follower.wait_to_have(generations.last().unwrap());
     };
-    limit_size(&mut site, TOPICS[1], 3 << 20);
+    limit_size(&mut site, TOPICS[1], 1 << 20);
     site.send_to_all(3, 10);
     site.send_text((TOPICS[1], 0), 30, 30_000);
     step(&site);

@@ -75,7 +75,7 @@ fn a_round_that_never_ends_leaves_the_last_generation_and_a_peer_has_the_next() 
         .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "100ms");
     site.start();
     site.create_topics();
-    limit_size(&mut site, TOPICS[1], 3 << 20);
+    limit_size(&mut site, TOPICS[1], 1 << 20);
     site.send_to_all(3, 10);
     site.send((TOPICS[1], 0), 30, 30_000);
     let backup = site.path("backup");

@@ -244,6 +244,7 @@ pub(super) fn skip_offsets(site: &mut Site) {
     fs::remove_dir_all(moved).unwrap();
     site.cluster.start_all();
     site.cluster.wait_all_ready();
+    site.cluster.renew_token(0);
     site.cluster
         .wait("the report of skipped offsets", |cluster| {
             let losses = cluster.metric(0, "biplane_possible_losses_total")?;
