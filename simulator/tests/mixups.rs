@@ -5,15 +5,19 @@ use biplane_simulator::play::Play;
 use biplane_simulator::{Verdict, report};
 
 fn assert_survives(mixup: &str, counter: &str) {
-    for (seed, replicas) in [(1, 3), (2, 5)] {
-        let mut play = Play::with(seed, replicas, MachineKind::Planes, |options| {
-            options.overrides.push(format!("mixup={mixup}"));
+    for replicas in [3, 5] {
+        // With some seeds, the other cluster has deferred all its flushes.
+        let has_counted = (1..=8).any(|seed| {
+            let mut play = Play::with(seed, replicas, MachineKind::Planes, |options| {
+                options.overrides.push(format!("mixup={mixup}"));
+            });
+            play.run(1_500);
+            let outcome = play.finish();
+            let line = report::verdict_line(&outcome);
+            assert_eq!(outcome.verdict, Verdict::Passed, "{line}");
+            outcome.counters.get(counter) > 0
         });
-        play.run(1_500);
-        let outcome = play.finish();
-        let line = report::verdict_line(&outcome);
-        assert_eq!(outcome.verdict, Verdict::Passed, "{line}");
-        assert!(outcome.counters.get(counter) > 0, "no {counter}: {line}");
+        assert!(has_counted, "no {counter} with {replicas} nodes");
     }
 }
 

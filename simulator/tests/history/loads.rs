@@ -46,12 +46,15 @@ fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
     archive.fill(HISTORY, MESSAGE);
     // The power fails behind each simulated stop.
     archive.restart();
-    let [first, later @ ..] = [170, 3, 91, 48].map(|offset| {
+    let mut costs = [170, 3, 91, 48].map(|offset| {
         let cost = archive.measure(|archive| _ = archive.poll_one(PollFrom::Offset(offset)));
         cost.read
     });
-    assert!(first <= HISTORY + HISTORY / 10, "{first}");
-    assert!(later.iter().all(|bytes| *bytes <= 128 * KB), "{later:?}");
+    // Which poll meets the torn part depends on the power cut.
+    costs.sort_unstable();
+    let [others @ .., highest] = costs;
+    assert!(highest <= HISTORY + HISTORY / 10, "{costs:?}");
+    assert!(others.iter().all(|bytes| *bytes <= 128 * KB), "{costs:?}");
     archive.finish();
 }
 
