@@ -26,7 +26,10 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("d
 static HOLDING: LazyLock<Config> =
     LazyLock::new(|| Config::parse("node.feature_level_max = 1").expect("a key"));
 static BEHIND_FRONT: LazyLock<Config> = LazyLock::new(|| {
-    let text = "[cluster]\nenabled = true\nfront = { host = 'front.invalid', ports.tcp = 1 }";
+    // The front needs a roster, which `identity` replaces.
+    let text = "[cluster]\nenabled = true\nfront = { host = 'front.invalid', ports.tcp = 1 }\n\
+                [[cluster.nodes]]\nname = 'n'\nip = '127.0.0.1'\nreplica_id = 0\n\
+                ports = { tcp = 2, tcp_replica = 3, http = 4, websocket = 5, quic = 6 }";
     Config::parse(text).expect("keys")
 });
 
