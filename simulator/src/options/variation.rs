@@ -67,6 +67,8 @@ pub(crate) struct Variation {
     pub(crate) has_operator: bool,
     /// Whether `cluster.front` is set. No seed draws it, because the clients reach every node.
     pub(crate) has_front: bool,
+    /// Whether a majority of empty nodes may form the cluster.
+    pub(crate) boots_with_majority: bool,
     /// Backups, evictions and logins as over HTTP.
     pub(crate) has_tools: bool,
     /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
@@ -117,6 +119,7 @@ impl Default for Variation {
             has_scrub: false,
             has_operator: false,
             has_front: false,
+            boots_with_majority: false,
             has_tools: false,
             has_recovery: false,
             has_node_faults: false,
@@ -142,6 +145,7 @@ impl Variation {
     pub(crate) fn of(options: &Options, streams: &Streams) -> Self {
         let mut variation = Self {
             has_scrub: options.faults.rot.is_some() && options.seed.is_multiple_of(2),
+            boots_with_majority: options.seed.is_multiple_of(2),
             link_fault_parts: options.network.loss_parts.min(10_000),
             ..Self::default()
         };
@@ -242,6 +246,7 @@ impl Variation {
             "vouch" => self.coalesces_heartbeats = truth()?,
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
+            "majority" => self.boots_with_majority = truth()?,
             "front" => self.has_front = truth()?,
             "operator" => self.has_operator = truth()?,
             "mixup" => {

@@ -73,6 +73,7 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         &DEFAULTS
     };
     let mut setup = Setup::of_node(keys, identity(config, nodes), root, host);
+    setup.metadata_options.first_boot_waits_for_all &= !variation.boots_with_majority;
     shrink_sizes(&mut setup, config, variation);
     // The budget caps the new sizes as it did the old ones.
     setup.limit_memory(memory);

@@ -39,22 +39,24 @@ fn a_poll_reads_little_more_than_its_message() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn an_index_that_a_power_cut_has_torn_costs_one_reading_of_its_segment() {
+fn an_index_that_a_power_cut_has_torn_is_rebuilt_once() {
     const MESSAGE: u64 = 10 * KB;
     const HISTORY: u64 = 400 * MESSAGE;
     let mut archive = Archive::new(Topic::PLAIN, &[]);
     archive.fill(HISTORY, MESSAGE);
     // The power fails behind each simulated stop.
     archive.restart();
-    let mut costs = [170, 3, 91, 48].map(|offset| {
+    // The first poll reads from the last entry before its message, and starts the rebuild.
+    let first = archive.measure(|archive| {
+        archive.poll_one(PollFrom::Offset(170));
+        archive.site.play.run(1_000);
+    });
+    let later = [3, 91, 48].map(|offset| {
         let cost = archive.measure(|archive| _ = archive.poll_one(PollFrom::Offset(offset)));
         cost.read
     });
-    // Which poll meets the torn part depends on the power cut.
-    costs.sort_unstable();
-    let [others @ .., highest] = costs;
-    assert!(highest <= HISTORY + HISTORY / 10, "{costs:?}");
-    assert!(others.iter().all(|bytes| *bytes <= 128 * KB), "{costs:?}");
+    assert!(first.read <= HISTORY + 180 * MESSAGE, "{first:?}");
+    assert!(later.iter().all(|bytes| *bytes <= 128 * KB), "{later:?}");
     archive.finish();
 }
 
