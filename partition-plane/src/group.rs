@@ -447,8 +447,8 @@ impl Group {
             match part.check_committed(&prepare, cx) {
                 CommitAction::Apply => {}
                 CommitAction::Wait => return,
-                CommitAction::Purge(generation) => {
-                    return self.purge.reach_marker(header.op(), generation);
+                CommitAction::Purge { generation, start } => {
+                    return self.purge.reach_marker(header.op(), generation, start);
                 }
                 // A batch at offset 0 shows that an older primary has purged without a marker.
                 CommitAction::OffsetsRestart => return self.purge.reach_batch(header.op()),

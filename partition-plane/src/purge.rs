@@ -1,6 +1,9 @@
-//! Purges a partition: removes its messages and consumer offsets, and restarts its offsets at 0
-//! (chapter 06 section 15.3). The *purge generation* is the number of purges that a partition has
-//! had.
+//! Purges a partition: removes its messages and consumer offsets (chapter 06 section 15.3). The
+//! *purge generation* is the number of purges that a partition has had.
+//!
+//! A running consumer drops offsets that it has seen. So a partition with a stored offset keeps its
+//! numbering, and any other restarts at 0. The primary decides, and its marker names the *start*:
+//! the offset of the next message.
 //!
 //! A purge commits in the metadata group, and each replica learns of it at a different time. But
 //! all replicas must purge at the same op. So the primary stops assigning offsets and puts a marker
@@ -17,11 +20,12 @@ use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
 use biplane_wire::Op;
 
+use crate::format::consumer_offsets;
 use crate::format::marker::Marker;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::paths;
 use crate::format::removal::{self, RemovalReason};
-use crate::format::segments::Segments;
+use crate::format::segments::{Segment, Segments};
 use crate::log::acks::WithholdReason;
 use crate::log::message_status::SegmentOverlap;
 use crate::log::partition::Partition;
@@ -51,19 +55,20 @@ pub(crate) struct Purge {
     reached_marker: Option<PurgeTarget>,
 }
 
-/// The op and the generation of one purge.
+/// The op, the generation and the start of one purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PurgeTarget {
     /// The state after this op is empty.
     op: Op,
     generation: u64,
+    start: u64,
 }
 
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     Idle,
-    /// The superblock is being written with the offset frontier 0.
+    /// The superblock is being written with the start as its offset frontier.
     ResettingFrontier(PurgeTarget),
     /// The purge waits until the prepare log on disk has dropped a replaced record at the purge's
     /// op. A restart would take that record for the applied one.
@@ -140,7 +145,8 @@ impl Purge {
 
     /// Whether messages that follow the marker are applied, but must wait for the new files.
     pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
-        matches!(self.stage, Stage::ReplacingFiles(..)) && part.state.committed_next > 0
+        let next = part.state.committed_next;
+        matches!(self.stage, Stage::ReplacingFiles(target, _) if next > target.start)
     }
 
     /// Whether a purge is changing the files.
@@ -175,14 +181,18 @@ impl Purge {
     }
 
     /// Records that the next op to apply is a purge marker.
-    pub(crate) fn reach_marker(&mut self, op: Op, generation: u64) {
-        self.reached_marker = Some(PurgeTarget { op, generation });
+    pub(crate) fn reach_marker(&mut self, op: Op, generation: u64, start: u64) {
+        self.reached_marker = Some(PurgeTarget {
+            op,
+            generation,
+            start,
+        });
     }
 
     /// Records that the next op to apply is a batch at offset 0 with no marker before it, as an
     /// Apache Iggy primary writes it. The purge then takes effect at the op before it.
     pub(crate) fn reach_batch(&mut self, op: Op) {
-        self.reach_marker(Op(op.0 - 1), self.committed);
+        self.reach_marker(Op(op.0 - 1), self.committed, 0);
     }
 
     /// Forgets the reached marker, because the next op to apply may have changed. Applying the log
@@ -222,7 +232,8 @@ impl Purge {
             Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
             // The mutation makes a backup purge without waiting for the marker.
             Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
-                self.reach_marker(part.replica.commit_min(), self.committed);
+                let start = start_after_purge(part, cx);
+                self.reach_marker(part.replica.commit_min(), self.committed, start);
             }
             Stage::Idle if !part.replica.is_normal() => self.since = cx.now,
             Stage::Idle if cx.now - self.since >= u64::from(cx.timers.heartbeat) => {
@@ -281,21 +292,23 @@ impl Purge {
         }
     }
 
-    /// Proposes the purge marker on the primary, unless a queued op, or an unapplied op from an
-    /// earlier view, may already be one.
+    /// Proposes the purge marker on the primary, once that has applied its whole log. Any other op
+    /// may already be the marker, or may change the start.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
-        let may_have_marker =
-            !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
-        if !may_have_marker && !part.state.unapplied.has_purge() {
-            let generation = self.committed;
-            let marker = Marker::Purge { generation }.request_frame(part.id());
+        let replica = &part.replica;
+        if replica.has_applied_view()
+            && replica.commit_min() >= replica.op_head()
+            && replica.status().requests_queued == 0
+        {
+            let (generation, start) = (self.committed, start_after_purge(part, cx));
+            let marker = Marker::Purge { generation, start }.request_frame(part.id());
             // If the marker is rejected, a later tick proposes it again.
             let _ = part.admit(SERVER_REQUEST_TOKEN, marker, cx);
         }
     }
 
-    /// Starts the purge by resetting the offset frontier in the superblock. That comes first, so
-    /// that offsets restart at 0 even if a crash interrupts the later steps.
+    /// Begins the purge by making its start the offset frontier in the superblock. That comes
+    /// first, so that startup knows the start if a crash interrupts the later steps.
     pub(crate) fn begin(
         &mut self,
         target: PurgeTarget,
@@ -306,9 +319,9 @@ impl Purge {
         self.stage = Stage::ResettingFrontier(target);
         // The replica acknowledges no op until the purge has finished.
         part.state.withheld_acks.withhold(WithholdReason::Purge);
-        storage.superblock.write(0, part, cx);
+        storage.superblock.write(target.start, part, cx);
         let is_durable = storage.superblock.is_idle();
-        is_durable.then(|| self.on_frontier(0, part, storage))?
+        is_durable.then(|| self.on_frontier(target.start, part, storage))?
     }
 
     /// Continues the purge once the superblock durably has `frontier`.
@@ -319,7 +332,9 @@ impl Purge {
         storage: &mut Storage,
     ) -> Option<PurgeEvent> {
         match self.stage {
-            Stage::ResettingFrontier(target) if frontier == 0 => self.empty(target, part, storage),
+            Stage::ResettingFrontier(target) if frontier == target.start => {
+                self.empty(target, part, storage)
+            }
             _ => None,
         }
     }
@@ -338,7 +353,11 @@ impl Purge {
         if !std::mem::take(&mut self.is_unverified) {
             target.generation = target.generation.max(self.applied);
         }
-        let PurgeTarget { op, generation } = target;
+        let PurgeTarget {
+            op,
+            generation,
+            start,
+        } = target;
         // `segments.end` is emptied first. If startup finds it empty beside this `purge.floor`, it
         // knows that nothing was written after the purge.
         let mut steps = Vec::from(part.reset_manifest(|_| false));
@@ -347,33 +366,41 @@ impl Purge {
                 .begin_purge(generation, op, part.spec.created_revision),
         );
         part.manifest.purge_floor = op;
+        // The steps sync the new segment before anything is acknowledged or written to it.
+        part.manifest.synced = Segment::empty(start);
         let keys = part.take_offset_files();
         let Partition {
             paths,
             state,
             segments,
+            manifest,
             spec,
             ..
         } = part;
         let files = segments
             .iter()
             .flat_map(|segment| RemovalReason::Purged.remove_segment(paths, segment.start));
-        steps.extend(files.chain(paths.create_segment(0)));
+        steps.extend(files);
         steps.extend(keys.iter().map(|key| removal::discard(paths.offset(*key))));
+        steps.extend(paths.continue_after_purge(start));
         steps.extend(paths.offset_folders().map(paths::sync_dir));
         steps.extend(paths.record_purge(generation, op, spec.created_revision));
 
-        *segments = Segments::fresh(0, spec.options.segment_size);
+        *segments = Segments::fresh(start, spec.options.segment_size);
         state.offsets.clear();
+        if let Some((key, offset)) = consumer_offsets::after_purge(start) {
+            state.offsets.restore(key, offset);
+            manifest.offset_files.insert(key);
+        }
         // After a restart, batches may commit again that the segments already have. That overlap
         // ends here, because the segments are empty.
         state.segment_overlap = SegmentOverlap::Ended;
-        state.reset(0, op);
+        state.reset(start, op);
         // The receipts of idempotent producers refer to the purged batches.
         state.receipts.forget_producers();
         // The prepares that stay in memory for the repair of peers contain purged messages, so
         // polls and flushes must not use them.
-        state.clear_resident_offsets(0);
+        state.clear_resident_offsets(start);
         part.stats = PartitionStats::default();
         // If the log is only in memory, a checkpoint of the new generation precedes all other
         // steps. It tells startup that this purge has begun.
@@ -415,6 +442,19 @@ impl Purge {
     }
 }
 
+/// Returns the offset at which the partition continues if it is purged at its applied op. The
+/// record of an earlier purge that kept the numbering counts as a stored offset, and so does an
+/// offset whose file awaits its repair.
+fn start_after_purge(part: &Partition, cx: &Context) -> u64 {
+    let has_offsets =
+        !part.state.offsets.is_empty() || !part.faults.lost_consumer_offsets.is_empty();
+    if has_offsets && cx.peers.all_support_kept_numbering {
+        part.state.committed_next
+    } else {
+        0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use biplane_journal::SuperblockFile;
@@ -439,7 +479,7 @@ mod tests {
         commit_batch(&mut part, &mut cx);
         part.spec.purge_generation = 1;
         let mut purge = Purge::new(0, false, &mut part, 0);
-        purge.reach_marker(Op(2), 1);
+        purge.reach_marker(Op(2), 1, 0);
         let Some(PurgeEvent::Due(target)) = purge.tick(&mut part, &mut storage, &mut cx) else {
             panic!("a marker that was reached is due");
         };

@@ -321,11 +321,11 @@ impl Folder<'_> {
         }
         let is_in_memory = self.node.replica_count > 1 && !self.has_prepare_log();
         let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
-        let checkpoint = checkpoints.as_ref().and_then(|it| it.last());
+        let current = checkpoints
+            .as_ref()
+            .filter(|_| !found.is_install_unfinished);
         let mut gap_runs = None;
-        if self.recover_purge(checkpoint.filter(|_| !found.is_install_unfinished), found)?
-            == Data::Kept
-        {
+        if self.recover_purge(current, found)? == Data::Kept {
             let table = self.read_segments(found)?;
             self.read_offsets(&table, found)?;
             gap_runs = table.gap_runs;

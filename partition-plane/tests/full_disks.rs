@@ -144,9 +144,10 @@ fn a_purge_frees_the_segments_before_the_prepare_logs_have_its_marker() {
         world.stuck_logs.clear();
         restart_all(&mut world, loses_power);
         set_full(&mut world, false);
-        assert_eq!(world.send(&[text(9)]), 0);
+        // The stored offset keeps the numbering, although the segments went before the marker.
+        assert_eq!(world.send(&[text(9)]), 9);
         world.tick(200);
-        (0..3).for_each(|node| assert_eq!(world.all_messages(node), [(0, text(9))]));
+        (0..3).for_each(|node| assert_eq!(world.all_messages(node), [(9, text(9))]));
         assert_eq!(world.fenced, []);
     }
 }

@@ -384,10 +384,10 @@ fn nothing_held_returns_after_a_purge_and_a_power_cut() {
         (0..3).for_each(|node| world.update(node, world.spec.clone()));
         world.tick(ticks);
         restart_all(&mut world, true);
-        assert_eq!(world.send(&[text(9)]), 0);
+        let offset = world.send(&[text(9)]);
         world.tick(200);
         for node in 0..3 {
-            assert_eq!(world.all_messages(node), [(0, text(9))]);
+            assert_eq!(world.all_messages(node), [(offset, text(9))]);
             assert_eq!(plane(&world, node).stored_offset(group(), KEY), None);
         }
     }

@@ -21,6 +21,7 @@ mod gap_batches;
 mod held;
 mod hot_path;
 mod indexes;
+mod kept_numbering;
 mod kept_writes;
 mod layers;
 mod maintenance;

@@ -120,11 +120,12 @@ fn old_messages_expire_by_age_and_by_size() {
 }
 
 #[test]
-fn purge_empties_the_partition_and_starts_over() {
+fn purge_empties_the_partition_and_keeps_the_numbering_for_a_group() {
     for options in [small_segments(), TopicOptions::default()] {
         let mut single = filled(options.clone());
         let key = ConsumerKey::Group(2);
         single.submit(store_request(0x77, 100, key, 3));
+        let end = single.plane.status(group()).unwrap().committed_next;
         let purged = GroupSpec {
             purge_generation: 1,
             ..spec(options.clone())
@@ -141,7 +142,7 @@ fn purge_empties_the_partition_and_starts_over() {
         assert_eq!(single.file("offsets/groups/2"), None);
         for request in 101..=105 {
             let answer = single.send(0x77, request, &[text(request)]);
-            assert_eq!(answer.base_offset(), Some(request - 101));
+            assert_eq!(answer.base_offset(), Some(end + request - 101));
         }
         single.crash(Limits::tiny());
         single.open(purged);

@@ -27,6 +27,8 @@ struct Model {
     next: u64,
     cuts: Vec<Cut>,
     stored: BTreeMap<u32, u64>,
+    /// Whether a purge has kept the numbering.
+    has_kept: bool,
     spec: GroupSpec,
 }
 
@@ -37,6 +39,7 @@ impl Model {
             next: 0,
             cuts: Vec::new(),
             stored: BTreeMap::new(),
+            has_kept: false,
             spec,
         };
         model.empty();
@@ -45,11 +48,12 @@ impl Model {
 
     fn empty(&mut self) {
         self.messages.clear();
-        self.next = 0;
+        self.has_kept |= !self.stored.is_empty();
+        self.next = if self.has_kept { self.next } else { 0 };
         self.stored.clear();
         self.cuts = vec![Cut {
-            start: 0,
-            next: 0,
+            start: self.next,
+            next: self.next,
             size: 0,
         }];
     }

@@ -267,8 +267,8 @@ fn backup_that_was_empty_at_a_purge_does_not_purge_again() {
     }
 }
 
-/// A batch from before the purge and the marker wait for a quorum. The one backup that comes back
-/// needs the state from before the purge.
+/// A batch from before the purge waits for a quorum, and the marker for that batch. The one backup
+/// that comes back needs the state from before the purge.
 #[test]
 fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
     for options in policies() {

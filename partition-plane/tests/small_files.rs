@@ -1,7 +1,7 @@
 //! Tests that a damaged or missing file in a partition's folder either loses no data or is
 //! reported. A crash alone is never reported as damage.
 
-mod cases;
+pub(crate) mod cases;
 
 use std::ops::ControlFlow;
 

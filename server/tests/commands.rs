@@ -28,6 +28,7 @@ mod outages;
 mod passwords;
 mod pipes;
 mod profiles;
+mod purges;
 mod ranges;
 pub(crate) mod reach;
 mod revocation;

@@ -83,7 +83,7 @@ enum Kind {
     Info,
 }
 
-/// Offsets begin anew with each incarnation and each purge generation of a partition, and after
+/// Each incarnation and each purge generation of a partition has its own run of offsets, and so has
 /// each jump. The third number is the first offset.
 type OffsetSpace = (u64, u64, u64);
 

@@ -401,6 +401,11 @@ pub trait Machine {
         None
     }
 
+    /// Whether this node has the feature level at which a purge may keep the numbering.
+    fn may_keep_numbering(&self, _group: GroupId) -> bool {
+        false
+    }
+
     /// The purge generation of the messages applied here.
     fn purge_generation(&self, _group: GroupId) -> u64 {
         0

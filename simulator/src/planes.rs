@@ -304,18 +304,6 @@ impl PlanesNode {
         self.results.drain(..).chain(tools).chain(tick).collect()
     }
 
-    /// The partition planes, here and on other threads.
-    fn planes(&self) -> impl Iterator<Item = &partition::PartitionPlane> {
-        self.core.partition_planes().chain(self.threads.planes())
-    }
-
-    /// The plane in which a group runs; any other knows nothing of it.
-    fn plane(&self, group: GroupId) -> &partition::PartitionPlane {
-        let away = || self.threads.planes().find(|it| it.replica(group).is_some());
-        let found = self.core.partition_plane(group).or_else(away);
-        found.unwrap_or(self.core.partitions())
-    }
-
     /// Returns the input that answers `output` at once, if there is one.
     fn carry_out(
         &mut self,
@@ -471,6 +459,10 @@ impl Machine for PlanesNode {
     fn next_offset(&self, group: GroupId) -> Option<u64> {
         let status = self.plane(group).status(group)?;
         Some(status.committed_next)
+    }
+
+    fn may_keep_numbering(&self, group: GroupId) -> bool {
+        self.plane(group).may_keep_numbering()
     }
 
     fn purge_generation(&self, group: GroupId) -> u64 {

@@ -32,6 +32,13 @@ pub enum Meaning {
 }
 
 impl ConsumerKey {
+    /// The key of no consumer, under which a purge that keeps the numbering stores the offset at
+    /// which the partition continues. Its presence makes the next purge keep the numbering too.
+    ///
+    /// As the last external offset, it retains nothing and is never clamped, and checkpoints, state
+    /// transfers and backups carry it.
+    pub const PURGE_START: Self = Self::Group(EXTERNAL_BASE + RANGE_IDS - 1);
+
     /// Returns the key under which a group stores a number with this meaning, or `None` if the
     /// group's id is too high.
     ///
@@ -41,7 +48,7 @@ impl ConsumerKey {
         let (base, ids) = match meaning {
             Meaning::LastRead => (0, NOTHING_READ_BASE),
             Meaning::NothingRead => (NOTHING_READ_BASE, RANGE_IDS),
-            Meaning::External => (EXTERNAL_BASE, RANGE_IDS),
+            Meaning::External => (EXTERNAL_BASE, RANGE_IDS - 1),
         };
         (id < ids).then(|| Self::Group(base + id))
     }
@@ -109,7 +116,9 @@ impl ConsumerKey {
     pub(super) fn shares_limit_with(self, other: Self) -> bool {
         let is_group = |key| matches!(key, Self::Group(_));
         let is_external = |key: Self| key.meaning() == Meaning::External;
-        is_group(self) == is_group(other) && is_external(self) == is_external(other)
+        other != Self::PURGE_START
+            && is_group(self) == is_group(other)
+            && is_external(self) == is_external(other)
     }
 }
 
@@ -121,14 +130,18 @@ mod tests {
     #[test]
     fn reserved_ranges_overlap_neither_each_other_nor_the_ids_of_markers() {
         for meaning in [Meaning::LastRead, Meaning::NothingRead, Meaning::External] {
-            for id in [0, RANGE_IDS - 1] {
+            for id in [0, RANGE_IDS - 2] {
                 let key = ConsumerKey::of_group(id, meaning).unwrap();
                 assert_eq!(key.meaning(), meaning);
                 assert_eq!(key.owner(), ConsumerKey::Group(id));
             }
             assert_eq!(ConsumerKey::of_group(NOTHING_READ_BASE, meaning), None);
         }
-        assert_eq!(ConsumerKey::of_group(RANGE_IDS, Meaning::External), None);
+        assert_eq!(
+            ConsumerKey::of_group(RANGE_IDS - 1, Meaning::External),
+            None
+        );
+        assert_eq!(ConsumerKey::PURGE_START.meaning(), Meaning::External);
         for key in [
             ConsumerKey::Group(u32::MAX),
             ConsumerKey::Consumer(EXTERNAL_BASE),

@@ -50,6 +50,11 @@ pub fn decode_file(bytes: &[u8]) -> FileValue {
     }
 }
 
+/// Returns the only offset that a partition has after a purge that continues at `start`, if any.
+pub(crate) fn after_purge(start: u64) -> Option<(ConsumerKey, u64)> {
+    (start > 0).then_some((ConsumerKey::PURGE_START, start))
+}
+
 /// A pending write or removal of one offset file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileChange {
@@ -101,6 +106,11 @@ impl ConsumerOffsets {
     /// Returns the committed offset.
     pub fn committed(&self, key: ConsumerKey) -> Option<u64> {
         self.committed.get(&key).copied()
+    }
+
+    /// Whether no offset is committed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.committed.is_empty()
     }
 
     /// Whether a delete of `key` would remove something.

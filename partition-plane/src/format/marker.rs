@@ -4,7 +4,8 @@
 //! The replica protocol has no operation for this. So a marker is encoded as a delete, by the
 //! server itself, of the offset of a consumer group that cannot exist. The marker's argument is the
 //! request number. A replica that does not know markers, Apache Iggy included, deletes a missing
-//! offset, which changes nothing (spec chapter 06 section 10.3).
+//! offset, which changes nothing (spec chapter 06 section 10.3). A purge that keeps the numbering
+//! has a second argument, in 8 bytes after the body of the delete.
 
 use biplane_wire::{
     ClientId, FrameBuffer, GroupId, Message, Operation, PrepareHeader, RequestNumber,
@@ -23,13 +24,15 @@ const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 const STRICT_DROP: ConsumerKey = ConsumerKey::Group(u32::MAX - 4);
 /// The request number that marks a roll.
 const ROLL: u64 = 1 << 63;
+/// The size of the body of a delete whose identifiers are all numbers.
+const DELETE_BYTES: usize = 25;
 
 /// A control op. Offsets in it belong to the purge generation that is current at its op.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Marker {
-    /// Discards the effect of all earlier ops; later messages start at offset 0. Replicas learn of
-    /// a purge from metadata at different times, but must all start over at the same op.
-    Purge { generation: u64 },
+    /// Discards the effect of all earlier ops; later messages begin at offset `start`. Replicas
+    /// learn of a purge from metadata at different times, but must all start over at the same op.
+    Purge { generation: u64, start: u64 },
     /// Uses up an op number, and has no other effect.
     NoOp,
     /// Removes the segments that lie wholly below the offset. Unless it `is_strict`, it keeps those
@@ -60,7 +63,13 @@ impl Marker {
     fn decode(RequestNumber(number): RequestNumber, body: &[u8]) -> Option<Self> {
         let request = OffsetRequest::decode(Operation::DeleteConsumerOffset, body).ok()?;
         match request.key {
-            PURGE => Some(Self::Purge { generation: number }),
+            PURGE => {
+                let trailer = body.get(DELETE_BYTES..).and_then(<[u8]>::first_chunk);
+                Some(Self::Purge {
+                    generation: number,
+                    start: trailer.copied().map_or(0, u64::from_le_bytes),
+                })
+            }
             JUMP => Some(Self::Jump { to: number }),
             _ if number == ROLL => Some(Self::Roll),
             DROP_OR_ROLL | STRICT_DROP => Some(Self::Drop {
@@ -75,7 +84,14 @@ impl Marker {
     /// Builds the request that proposes this marker.
     pub(crate) fn request_frame(self, group: GroupId) -> FrameBuffer {
         let (key, number) = match self {
-            Self::Purge { generation } => (PURGE, generation),
+            Self::Purge {
+                generation,
+                start: 0,
+            } => (PURGE, generation),
+            Self::Purge { generation, start } => {
+                let trailer = start.to_le_bytes();
+                return own_request::frame_with_trailer(group, generation, PURGE, None, &trailer);
+            }
             Self::NoOp => (NO_OP, 1),
             Self::Drop { below, is_strict } if is_strict => (STRICT_DROP, below),
             Self::Drop { below, .. } => (DROP_OR_ROLL, below),
@@ -88,7 +104,7 @@ impl Marker {
     /// Returns the new generation if `prepare` is a purge marker.
     pub(crate) fn purge_generation(prepare: &Message) -> Option<u64> {
         match Self::of(prepare.header(), prepare.body())? {
-            Self::Purge { generation } => Some(generation),
+            Self::Purge { generation, .. } => Some(generation),
             _ => None,
         }
     }
@@ -117,13 +133,20 @@ mod tests {
     use super::*;
 
     const STORED: [(Marker, u32, u64); 6] = [
-        (Marker::Purge { generation: 7 }, 0xffff_ffff, 7),
+        (purge_7(0), 0xffff_ffff, 7),
         (Marker::NoOp, 0xffff_fffe, 1),
         (drop_below_8(false), 0xffff_fffd, 8),
         (drop_below_8(true), 0xffff_fffb, 8),
         (Marker::Roll, 0xffff_fffd, 1 << 63),
         (Marker::Jump { to: 9 }, 0xffff_fffc, 9),
     ];
+
+    const fn purge_7(start: u64) -> Marker {
+        Marker::Purge {
+            generation: 7,
+            start,
+        }
+    }
 
     const fn drop_below_8(is_strict: bool) -> Marker {
         Marker::Drop {
@@ -147,6 +170,16 @@ mod tests {
             assert_eq!(Marker::of(&prepare, stored.body()), Some(marker));
             assert_eq!(Marker::is_roll(&prepare), marker == Marker::Roll);
         }
+    }
+
+    #[test]
+    fn a_purge_that_keeps_the_numbering_appends_its_start() {
+        let [plain, kept] = [0, 60].map(|start| purge_7(start).request_frame(group()));
+        assert_eq!(kept.body(), [plain.body(), &60_u64.to_le_bytes()].concat());
+        assert_eq!(
+            Marker::of_request(kept.header(), kept.body()),
+            Some(purge_7(60))
+        );
     }
 
     #[test]

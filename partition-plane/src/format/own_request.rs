@@ -24,8 +24,20 @@ pub(crate) fn frame(
     key: ConsumerKey,
     offset: Option<u64>,
 ) -> FrameBuffer {
+    frame_with_trailer(group, number, key, offset, &[])
+}
+
+/// Works like [`frame`], and appends `trailer` to the body.
+pub(super) fn frame_with_trailer(
+    group: GroupId,
+    number: u64,
+    key: ConsumerKey,
+    offset: Option<u64>,
+    trailer: &[u8],
+) -> FrameBuffer {
     let partition = group.unpack().expect("only partitions run");
-    let body = offset_request::encode(key, partition, offset);
+    let mut body = offset_request::encode(key, partition, offset);
+    body.extend_from_slice(trailer);
     let size = u32::try_from(HEADER_SIZE + body.len()).expect("an offset body is small");
     let mut header = RoutedRequestHeader::new(Command::Request);
     header.frame.set_size(size);

@@ -174,6 +174,14 @@ impl Paths {
         replace(self.file(purge_record::FLOOR_NAME), floor)
     }
 
+    /// Returns the ops that give a folder, which a purge has emptied, its files for the offsets
+    /// from `start` on.
+    pub(crate) fn continue_after_purge(&self, start: u64) -> impl Iterator<Item = DiskOp> {
+        let record = consumer_offsets::after_purge(start);
+        let record = record.map(|(key, offset)| self.write_offset(key, offset, true));
+        self.create_segment(start).into_iter().chain(record)
+    }
+
     /// Returns the ops that record that the purge of this generation, at `op`, has finished.
     pub(crate) fn record_purge(&self, generation: u64, op: Op, revision: u64) -> [DiskOp; 2] {
         let bytes = purge_record::encode(generation, revision);

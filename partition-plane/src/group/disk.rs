@@ -316,8 +316,8 @@ impl Group {
         if let Some(first) = self.transfer.first_offset_if_short() {
             self.remove_segments_for_transfer(first, cx);
         }
-        // Offsets restart at each purge, so an offset from the metadata names a message of this log
-        // only while both are in the same purge generation.
+        // Offsets may restart at a purge, so an offset from the metadata names a message of this
+        // log only while both are in the same purge generation.
         let generation = if self.has_current_generation() {
             PurgeGeneration::Current
         } else {
@@ -426,9 +426,9 @@ impl Group {
                 self.polls.forget_served(None);
                 self.clients.on_purged(cx);
                 let flusher = &mut self.storage.flusher;
-                flusher.remove_unfinished(&self.part, cx);
+                flusher.remove_unfinished_above(0, &self.part, cx);
                 flusher.abandon();
-                // Offsets restart at 0, so repair forgets any batch that was refused for them.
+                // The next offset is set anew, so repair forgets any batch that was refused for it.
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }

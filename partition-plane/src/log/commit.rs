@@ -31,8 +31,11 @@ pub(crate) enum CommitAction {
     Apply,
     /// The op cannot be applied now. Only a state transfer can supply missing offsets.
     Wait,
-    /// The op is the purge marker of this generation, so the purge must run first.
-    Purge(u64),
+    /// The op is a purge marker with these arguments, so the purge must run first.
+    Purge {
+        generation: u64,
+        start: u64,
+    },
     /// The op is a batch at offset 0 from a primary that purges without a marker, such as an older
     /// peer, so the purge must run first.
     OffsetsRestart,
@@ -64,7 +67,9 @@ impl Partition {
         }
         if header.operation() != Operation::SendMessages {
             return match Marker::of(header, prepare.body()) {
-                Some(Marker::Purge { generation }) => CommitAction::Purge(generation),
+                Some(Marker::Purge { generation, start }) => {
+                    CommitAction::Purge { generation, start }
+                }
                 Some(Marker::Jump { to }) => self.check_jump(op, to),
                 Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => {
                     CommitAction::Apply

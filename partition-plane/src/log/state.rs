@@ -39,7 +39,7 @@ pub(crate) struct LogState {
     pub(crate) next_offset: u64,
     /// The unapplied ops that move the next offset.
     pub(crate) unapplied: Unapplied,
-    /// Offset after the last committed message; 0 while the partition is empty.
+    /// Offset after the last committed message; 0 while the numbering has not begun.
     pub(crate) committed_next: u64,
     /// Retention has deleted the messages below this offset. Any that are still in memory serve
     /// only journal repair.
@@ -191,7 +191,7 @@ impl LogState {
     /// Records the op if it is a marker that moves the next offset: a purge or a jump.
     pub(crate) fn record_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         match Marker::of(header, body) {
-            Some(Marker::Purge { .. }) => self.unapplied.purge(header.op()),
+            Some(Marker::Purge { start, .. }) => self.unapplied.purge(header.op(), start),
             Some(Marker::Jump { to }) => self
                 .unapplied
                 .jump(header.op(), self.lease.skipped_by_jump(to)),

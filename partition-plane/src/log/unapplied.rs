@@ -61,7 +61,7 @@ impl Unapplied {
         self.entries.front().is_some_and(|entry| entry.base > next)
     }
 
-    /// Whether the offsets restart at 0 at some entry.
+    /// Whether the offsets may restart at 0 at some entry.
     pub(crate) fn restarts_offsets(&self) -> bool {
         self.has_purge() || self.entries.iter().any(|entry| entry.base == 0)
     }
@@ -93,12 +93,13 @@ impl Unapplied {
         (entry.kind == Kind::Batch).then_some(entry.base..entry.next)
     }
 
-    /// Adds a purge marker.
-    pub(crate) fn purge(&mut self, op: Op) {
+    /// Adds a purge marker, after which the messages begin at offset `start`.
+    pub(crate) fn purge(&mut self, op: Op, start: u64) {
         self.insert(Entry {
             op,
+            // A purge needs none of the messages before it.
             base: 0,
-            next: 0,
+            next: start,
             kind: Kind::Purge,
         });
     }
@@ -152,7 +153,7 @@ mod tests {
         let mut unapplied = Unapplied::default();
         unapplied.batch(Op(5), 8, 10);
         unapplied.batch(Op(9), 0, 4);
-        unapplied.purge(Op(8));
+        unapplied.purge(Op(8), 0);
         unapplied.batch(Op(6), 10, 12);
         assert_eq!(unapplied.last_next(), Some(4));
         assert!(unapplied.has_purge() && unapplied.restarts_offsets());
@@ -162,7 +163,8 @@ mod tests {
         assert!(unapplied.forget_through(Op(5)));
         assert!(!unapplied.forget_through(Op(5)));
         assert_eq!(unapplied.last_next(), Some(12));
-        unapplied.purge(Op(6));
+        unapplied.purge(Op(6), 10);
+        assert_eq!(unapplied.last_next(), Some(10));
         unapplied.batch(Op(6), 10, 11);
         assert!(!unapplied.has_purge());
         assert!(unapplied.forget_through(Op(6)));

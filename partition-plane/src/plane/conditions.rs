@@ -201,6 +201,9 @@ pub struct Features {
     /// [`message_bytes_max`](crate::Limits::message_bytes_max). Otherwise it refuses those above
     /// 64 MiB, which a backup of 0.7.0 or Apache Iggy could not log.
     pub large_prepares: bool,
+    /// A purge keeps the numbering of a log in which a consumer offset is stored, and so does every
+    /// later purge of that log. Otherwise offsets restart at 0, as they would on a backup of 0.7.0.
+    pub kept_numbering: bool,
 }
 
 impl Features {
@@ -215,6 +218,7 @@ impl Features {
         shared_commits: true,
         compression: true,
         large_prepares: true,
+        kept_numbering: true,
     };
 }
 

@@ -3,7 +3,7 @@
 //! stored.
 //!
 //! *Export* in a name means this copying. A partition is named by its group, the revision that
-//! created it and its purge generation, because ids are reused and a purge restarts the offsets.
+//! created it and its purge generation, because ids are reused and a purge may restart the offsets.
 
 use biplane_wire::{GroupId, Op, View};
 

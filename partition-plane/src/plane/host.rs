@@ -202,6 +202,7 @@ impl PartitionPlane {
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;
         self.cx.peers.all_support_large_prepares = features.large_prepares;
+        self.cx.peers.all_support_kept_numbering = features.kept_numbering;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
         self.cx.lists_required_files = features.file_records;
         self.cx.shares_commits = features.shared_commits

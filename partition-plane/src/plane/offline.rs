@@ -2,6 +2,7 @@
 //! [`StoppedNode`] verifies and reads the partitions in a data folder. [`restored_files`] and
 //! [`summary_files`] build the files with which a restored partition starts.
 
+mod replay;
 mod sealed;
 
 use std::collections::BTreeMap;
@@ -26,8 +27,6 @@ use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint};
 use crate::format::commit_mark::CommitMark;
 use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::marker::Marker;
-use crate::format::offset_request::OffsetRequest;
-use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::paths::{INSTALL_BEGUN_FILE, Paths};
 use crate::format::purge_record::{self, Floor};
 use crate::format::segment_manifest::{
@@ -35,7 +34,6 @@ use crate::format::segment_manifest::{
 };
 use crate::format::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment, index_name, log_name};
 use crate::format::tail_log::Record;
-use crate::log::lease::Lease;
 use crate::node::shared_files::bundle::SharedFiles;
 use crate::node::shared_files::rows::REGISTRY_FILE;
 use crate::recovery::file_state::Damage;
@@ -62,6 +60,11 @@ impl Contents {
     pub fn new(end: u64, offsets: impl IntoIterator<Item = (ConsumerKey, u64)>) -> Self {
         let offsets = offsets.into_iter().collect();
         Self { end, offsets }
+    }
+
+    /// Returns the contents after a purge that continues at offset `start`.
+    fn purged(start: u64) -> Self {
+        Self::new(start, consumer_offsets::after_purge(start))
     }
 
     /// Returns the consumer offsets, clamped to the last message.
@@ -351,19 +354,26 @@ impl<'a> StoppedNode<'a> {
         let log: Vec<&Message> = recorded
             .chain(found.unapplied(found.applied_op()))
             .collect();
-        let marker = log
-            .iter()
-            .rposition(|prepare| Marker::purge_generation(prepare).is_some());
-        let generation = marker
-            .and_then(|at| Marker::purge_generation(log[at]))
-            .unwrap_or(found.purge_generation);
-        let mut contents = Contents::default();
-        // The node stopped before it carried out a committed purge.
-        if generation < spec.purge_generation {
-            return Ok(contents);
-        }
+        let marker = log.iter().enumerate().rev().find_map(|(at, prepare)| {
+            match Marker::of(prepare.header(), prepare.body())? {
+                Marker::Purge { generation, start } => Some((generation, start, &log[at + 1..])),
+                _ => None,
+            }
+        });
+        let (generation, start, later) = marker.unwrap_or((found.purge_generation, 0, &log[..]));
+        let mut contents = Contents::purged(start);
         if marker.is_none() {
             contents.offsets.extend(found.committed_offsets());
+        }
+        // The node stopped before its log had a committed purge, so the purge takes effect here.
+        if generation < spec.purge_generation {
+            if marker.is_none() {
+                let written = found.segments.last().map_or(0, |segment| segment.next);
+                contents.end = self.next_offset(spec, &found, written);
+            }
+            return Ok(replay::then_purge(later, contents));
+        }
+        if marker.is_none() {
             // A start overwrites torn writes with gap batches, and keeps the batches behind them.
             let fixups = Overlay::of(&found.fixups);
             let view = fixups.view(self.view);
@@ -376,8 +386,8 @@ impl<'a> StoppedNode<'a> {
             }
             contents.end = self.next_offset(spec, &found, contents.end);
         }
-        for prepare in &log[marker.map_or(0, |at| at + 1)..] {
-            if replay(prepare, &mut contents, sink)?.is_break() {
+        for prepare in later {
+            if replay::apply(prepare, &mut contents, sink)?.is_break() {
                 break;
             }
         }
@@ -422,47 +432,6 @@ impl<'a> StoppedNode<'a> {
         }
         Ok(ControlFlow::Continue(()))
     }
-}
-
-/// Applies a prepare to `contents`, unless the files already have its batch.
-fn replay(
-    prepare: &Message,
-    contents: &mut Contents,
-    sink: &mut Sink<'_>,
-) -> Result<ControlFlow<()>, String> {
-    let header = prepare.header::<PrepareHeader>();
-    if let Some(batch) = BatchHeader::of_prepare(prepare) {
-        if batch.base_offset < contents.end {
-            return Ok(ControlFlow::Continue(()));
-        }
-        if batch.base_offset > contents.end || batch::verify(prepare.body()).is_err() {
-            let end = contents.end;
-            return Err(format!("the prepare log does not continue at offset {end}"));
-        }
-        contents.end = batch.meta().next_offset();
-        return Ok(sink(&batch, prepare.body()));
-    }
-    if let Some(Marker::Jump { to }) = Marker::of(header, prepare.body()) {
-        // A jump skips at most the length of a lease, which ends at `to`.
-        if Lease::default().skipped_by_jump(to).contains(&contents.end) {
-            contents.end = to;
-        }
-    } else if let Ok(OffsetRequest { key, offset }) =
-        OffsetRequest::decode(header.operation(), prepare.body())
-    {
-        // Changing one of a consumer group's two mutually exclusive keys deletes the other.
-        if let Some(other_key) = key.mutually_exclusive_key() {
-            contents.offsets.remove(&other_key);
-        }
-        let stored = contents.offsets.remove(&key);
-        let offset = match header.client().0 {
-            // An auto-commit never moves an offset back.
-            AUTO_COMMIT_CLIENT => offset.map(|offset| offset.max(stored.unwrap_or(0))),
-            _ => offset,
-        };
-        contents.offsets.extend(offset.map(|offset| (key, offset)));
-    }
-    Ok(ControlFlow::Continue(()))
 }
 
 /// Returns all files of a restored partition except its segments, each with its path in the

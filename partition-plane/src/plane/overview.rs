@@ -47,9 +47,17 @@ impl PartitionPlane {
 
     /// Returns the committed consumer offsets of a group, ascending by key.
     pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
-        self.running(group).map_or(Vec::new(), |running| {
+        let mut offsets = self.running(group).map_or(Vec::new(), |running| {
             running.part().state.offsets.committed_all()
-        })
+        });
+        offsets.retain(|(key, _)| *key != ConsumerKey::PURGE_START);
+        offsets
+    }
+
+    /// Whether a purge that this node proposes now [may keep the
+    /// numbering](crate::Features::kept_numbering).
+    pub fn may_keep_numbering(&self) -> bool {
+        self.cx.peers.all_support_kept_numbering
     }
 
     /// Returns the committed offset of one consumer or consumer group, unless a purge is about to

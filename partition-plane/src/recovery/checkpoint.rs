@@ -15,6 +15,7 @@ use biplane_journal::{Chunk, DiskOp};
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint, Entry};
+use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths;
 use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::Segment;
@@ -34,6 +35,15 @@ impl Checkpoints {
     /// Returns the last intact entry. A purge writes one before it removes anything.
     pub(super) fn last(&self) -> Option<&Checkpoint> {
         self.entries.last().map(|entry| &entry.checkpoint)
+    }
+
+    /// Returns the offset at which the last purge has continued. A purge replaces the file, and no
+    /// other op changes that offset, so the last full entry has it.
+    pub(super) fn purge_start(&self) -> u64 {
+        let full = self.entries.iter().rfind(|entry| entry.is_full);
+        let offsets = full.map(|entry| &entry.checkpoint.consumer_offsets);
+        let start = offsets.and_then(|offsets| offsets.get(&ConsumerKey::PURGE_START));
+        start.copied().unwrap_or(0)
     }
 }
 

@@ -10,16 +10,19 @@
 //! The *proof* of a generation is a write of `purge.floor`. The *committed* generation is the one
 //! in metadata.
 
+use biplane_journal::DiskOp;
 use biplane_wire::{Op, PrepareHeader};
 
+use super::checkpoint::Checkpoints;
 use super::error::Unreadable;
 use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
-use crate::format::checkpoint::Checkpoint;
+use crate::format::consumer_offsets;
 use crate::format::marker::Marker;
 use crate::format::paths::{self, OFFSETS};
 use crate::format::purge_record::{self, FILE_NAME, FLOOR_NAME, Floor};
 use crate::format::removal::RemovalReason;
 use crate::format::segment_manifest;
+use crate::format::segments::Segment;
 
 /// Whether the messages and consumer offsets in the folder survive recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +54,13 @@ impl Folder<'_> {
     }
 
     /// Finds the generation of the folder, finishes an interrupted purge, and corrects both purge
-    /// files. `checkpoint` is the last one, if the partition has any that describes its files.
+    /// files. `checkpoints` are given if the partition has any that describe its files.
     pub(super) fn recover_purge(
         &self,
-        checkpoint: Option<&Checkpoint>,
+        checkpoints: Option<&Checkpoints>,
         found: &mut Recovered,
     ) -> Result<Data, Unreadable> {
+        let checkpoint = checkpoints.and_then(Checkpoints::last);
         let path = self.paths.file(FILE_NAME);
         let revision = self.spec.created_revision;
         let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
@@ -71,7 +75,12 @@ impl Folder<'_> {
         if let Some(generation) = proven.filter(|proven| *proven >= stored || is_current) {
             found.purge_generation = generation;
             if generation > stored {
-                data = self.finish_purge(self.progress(checkpoint, found)?, found)?;
+                let is_of_purge = checkpoint.is_some_and(|it| it.purge_generation == generation);
+                let checkpoints = checkpoints.filter(|_| is_of_purge);
+                // A purge makes its start the frontier before it changes any other file.
+                let frontier = found.superblock.record.map_or(0, |it| it.offset_frontier);
+                let start = checkpoints.map_or(frontier, Checkpoints::purge_start);
+                data = self.finish_purge(self.progress(checkpoints, found)?, start, found)?;
             }
             if generation != stored && data == Data::Kept {
                 found.redundant_files.push(FILE_NAME);
@@ -128,10 +137,11 @@ impl Folder<'_> {
         }
     }
 
-    /// Determines how far the purge that began `found.purge_generation` has come.
+    /// Determines how far the purge that began `found.purge_generation` has come. `checkpoints`
+    /// are given if the last one has that generation.
     fn progress(
         &self,
-        checkpoint: Option<&Checkpoint>,
+        checkpoints: Option<&Checkpoints>,
         found: &Recovered,
     ) -> Result<Progress, Unreadable> {
         let generation = found.purge_generation;
@@ -142,8 +152,9 @@ impl Folder<'_> {
             return Ok(Progress::Finished);
         }
         // A flush writes its checkpoint before its messages, and no flush starts during a purge.
-        if let Some(checkpoint) = checkpoint.filter(|it| it.purge_generation == generation) {
-            return Ok(finished_if(checkpoint.next_offset > 0));
+        if let Some(checkpoints) = checkpoints {
+            let end = checkpoints.last().map_or(0, |last| last.next_offset);
+            return Ok(finished_if(end > checkpoints.purge_start()));
         }
         // Until its checkpoint passes the purge, the prepare log has every later op.
         if let Some(floor) = floor.filter(|_| self.has_prepare_log() && !found.is_amnesic) {
@@ -159,8 +170,14 @@ impl Folder<'_> {
         })
     }
 
-    /// Plans the remaining steps of a purge, except for writing the two purge files.
-    fn finish_purge(&self, progress: Progress, found: &mut Recovered) -> Result<Data, Unreadable> {
+    /// Plans the remaining steps of a purge that continues at offset `start`, except for writing
+    /// the two purge files.
+    fn finish_purge(
+        &self,
+        progress: Progress,
+        start: u64,
+        found: &mut Recovered,
+    ) -> Result<Data, Unreadable> {
         let entries = self.disk.list(self.paths.dir())?.into_iter();
         let names = entries.map(|entry| entry.name);
         let segments = names.filter(|name| name.ends_with(".log") || name.ends_with(".index"));
@@ -190,7 +207,19 @@ impl Folder<'_> {
             }
         }
         if let Some(record) = &mut found.superblock.record {
-            record.offset_frontier = 0;
+            record.offset_frontier = start;
+        }
+        // A folder without segments opens at offset 0, and needs no more.
+        if let Some((key, offset)) = consumer_offsets::after_purge(start) {
+            let folders = self.paths.offset_folders();
+            found
+                .fixups
+                .extend(folders.map(|path| DiskOp::CreateDirs { path }));
+            found.fixups.extend(self.paths.continue_after_purge(start));
+            found.segments.push(Segment::empty(start));
+            found.offsets.push((key, offset));
+            found.manifest.synced = Segment::empty(start);
+            found.manifest.offset_files.insert(key);
         }
         Ok(Data::Removed)
     }

@@ -151,8 +151,18 @@ impl Flusher {
 
     /// Removes the segments that only failed flushes have written to. No flush may be in flight.
     pub(crate) fn remove_unfinished(&mut self, part: &Partition, cx: &mut Context) {
+        self.remove_unfinished_above(part.segments.active().start, part, cx);
+    }
+
+    /// Works like [`Self::remove_unfinished`], for the segments that begin above `offset`.
+    pub(crate) fn remove_unfinished_above(
+        &mut self,
+        offset: u64,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         let starts = std::mem::take(&mut self.unfinished).into_iter();
-        for start in starts.filter(|start| *start > part.segments.active().start) {
+        for start in starts.filter(|start| *start > offset) {
             for step in RemovalReason::Unfinished.remove_segment(&part.paths, start) {
                 cx.submit(part.queues.files(), step);
             }

@@ -14,17 +14,17 @@ use crate::held::{KEY, file, plane, text};
 use crate::support::world::World;
 use crate::support::*;
 
-pub(super) const POLICIES: [DurabilityPolicy; 2] =
+pub(crate) const POLICIES: [DurabilityPolicy; 2] =
     [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
-pub(super) const GENERATION: &str = "purge.gen";
-pub(super) const FLOOR: &str = "purge.floor";
-pub(super) const OFFSET: &str = "offsets/consumers/1";
-pub(super) const OTHER_KEY: ConsumerKey = ConsumerKey::Consumer(2);
+pub(crate) const GENERATION: &str = "purge.gen";
+pub(crate) const FLOOR: &str = "purge.floor";
+pub(crate) const OFFSET: &str = "offsets/consumers/1";
+pub(crate) const OTHER_KEY: ConsumerKey = ConsumerKey::Consumer(2);
 /// A sync round has closed by then.
-pub(super) const SYNC_TICKS: u64 = 300;
+pub(crate) const SYNC_TICKS: u64 = 300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Harm {
+pub(crate) enum Harm {
     Delete,
     Empty,
     Halve,
@@ -34,7 +34,7 @@ pub(super) enum Harm {
     FlipMiddle,
 }
 
-pub(super) const HARMS: [Harm; 6] = [
+pub(crate) const HARMS: [Harm; 6] = [
     Harm::Delete,
     Harm::Empty,
     Harm::Halve,
@@ -44,21 +44,21 @@ pub(super) const HARMS: [Harm; 6] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(crate) enum End {
     Kill,
     PowerCut,
     Stop,
 }
 
-pub(super) const ENDS: [End; 3] = [End::Kill, End::PowerCut, End::Stop];
+pub(crate) const ENDS: [End; 3] = [End::Kill, End::PowerCut, End::Stop];
 
-pub(super) fn execute(disk: &mut MemoryDisk, op: DiskOp) {
+pub(crate) fn execute(disk: &mut MemoryDisk, op: DiskOp) {
     let (queue, token) = (QueueId(1), 1);
     disk.submit(DiskRequest { queue, token, op });
     disk.poll().unwrap().result.unwrap();
 }
 
-pub(super) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
+pub(crate) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
     let path = file(name);
     let Some(mut bytes) = disk.get(&path) else {
         return;
@@ -79,7 +79,7 @@ pub(super) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
 }
 
 /// The files below a folder of the partition.
-pub(super) fn names(disk: &MemoryDisk, folder: &DiskPath) -> Vec<String> {
+pub(crate) fn names(disk: &MemoryDisk, folder: &DiskPath) -> Vec<String> {
     let mut found = Vec::new();
     for entry in disk.list(folder).unwrap() {
         if entry.is_dir {
@@ -92,11 +92,11 @@ pub(super) fn names(disk: &MemoryDisk, folder: &DiskPath) -> Vec<String> {
     found
 }
 
-pub(super) fn folder() -> DiskPath {
+pub(crate) fn folder() -> DiskPath {
     file(FLOOR).parent().unwrap()
 }
 
-pub(super) fn has_quarantine(world: &World) -> bool {
+pub(crate) fn has_quarantine(world: &World) -> bool {
     let parent = folder().parent().unwrap();
     let mut entries = world
         .nodes
@@ -106,7 +106,7 @@ pub(super) fn has_quarantine(world: &World) -> bool {
 }
 
 /// Nodes that defer their flushes for longer than a test runs.
-pub(super) fn new_world(count: usize, policy: DurabilityPolicy) -> World {
+pub(crate) fn new_world(count: usize, policy: DurabilityPolicy) -> World {
     let options = TopicOptions {
         durability: policy,
         consumer_offset_durability: policy,
@@ -129,30 +129,29 @@ fn submit(world: &mut World, request: FrameBuffer) {
     assert_eq!(world.answers[&token].status(), 0);
 }
 
-pub(super) fn store(world: &mut World, key: ConsumerKey, offset: u64) {
+pub(crate) fn store(world: &mut World, key: ConsumerKey, offset: u64) {
     let client = u128::from(world.random.next());
     submit(world, store_request(client, 1, key, offset));
 }
 
-pub(super) fn order_purge(world: &mut World) {
+pub(crate) fn order_purge(world: &mut World) {
     world.spec.purge_generation += 1;
     (0..world.nodes.len()).for_each(|node| world.update(node, world.spec.clone()));
 }
 
-/// Two messages and an offset that are to be purged.
-pub(super) fn with_old_data(count: usize, policy: DurabilityPolicy) -> World {
+/// Two messages that are to be purged. Without a stored offset, the numbering then restarts.
+pub(crate) fn with_old_data(count: usize, policy: DurabilityPolicy) -> World {
     let mut world = new_world(count, policy);
     for _ in 0..2 {
         world.send(&[b"purged".to_vec()]);
     }
-    store(&mut world, OTHER_KEY, 1);
     world.tick(SYNC_TICKS);
     world
 }
 
 /// A purge, and then four synced messages and an offset. In a cluster only a log has the last two
 /// messages and the last store.
-pub(super) fn purged(count: usize, policy: DurabilityPolicy) -> World {
+pub(crate) fn purged(count: usize, policy: DurabilityPolicy) -> World {
     let mut world = with_old_data(count, policy);
     order_purge(&mut world);
     for (numbers, offset) in [(0..2, 1), (2..4, 3)] {
@@ -163,7 +162,7 @@ pub(super) fn purged(count: usize, policy: DurabilityPolicy) -> World {
     world
 }
 
-pub(super) fn end(world: &mut World, end: End) {
+pub(crate) fn end(world: &mut World, end: End) {
     let nodes = 0..world.nodes.len();
     if end == End::Stop {
         nodes
@@ -181,7 +180,7 @@ pub(super) fn end(world: &mut World, end: End) {
 }
 
 /// Whether all nodes become ready.
-pub(super) fn start(world: &mut World) -> bool {
+pub(crate) fn start(world: &mut World) -> bool {
     let nodes = 0..world.nodes.len();
     world.fenced.clear();
     nodes.clone().for_each(|node| world.boot(node));
@@ -194,15 +193,15 @@ pub(super) fn start(world: &mut World) -> bool {
 }
 
 /// The ended nodes of a world, from which each case of a test starts.
-pub(super) struct Image {
-    pub(super) world: World,
-    pub(super) disks: Vec<MemoryDisk>,
+pub(crate) struct Image {
+    pub(crate) world: World,
+    pub(crate) disks: Vec<MemoryDisk>,
     generation: u64,
     end: End,
 }
 
 impl Image {
-    pub(super) fn of(mut world: World, how: End) -> Self {
+    pub(crate) fn of(mut world: World, how: End) -> Self {
         end(&mut world, how);
         Self {
             disks: world.nodes.iter().map(|node| node.disk.clone()).collect(),
@@ -213,7 +212,7 @@ impl Image {
     }
 
     /// Releases up to 0.5.0 do not record in the floor that a purge has finished.
-    pub(super) fn of_older_release(mut self) -> Self {
+    pub(crate) fn of_older_release(mut self) -> Self {
         for disk in &mut self.disks {
             let mut bytes = disk.get(&file(FLOOR)).unwrap();
             bytes[24..32].fill(0);
@@ -225,7 +224,7 @@ impl Image {
     }
 
     /// The world with a file harmed on its first `nodes`.
-    pub(super) fn harmed(&mut self, name: &str, what: Harm, nodes: usize) -> &mut World {
+    pub(crate) fn harmed(&mut self, name: &str, what: Harm, nodes: usize) -> &mut World {
         let (world, count) = (&mut self.world, self.disks.len());
         let policy = world.spec.options.durability;
         println!(
@@ -245,7 +244,7 @@ impl Image {
     }
 }
 
-pub(super) fn identity(world: &World) -> NodeIdentity {
+pub(crate) fn identity(world: &World) -> NodeIdentity {
     NodeIdentity {
         cluster: CLUSTER,
         replica: ReplicaId(0),
@@ -254,7 +253,7 @@ pub(super) fn identity(world: &World) -> NodeIdentity {
 }
 
 /// What `verify` says is missing on the ended first node.
-pub(super) fn missing(world: &World) -> Vec<Damage> {
+pub(crate) fn missing(world: &World) -> Vec<Damage> {
     let node = &world.nodes[0];
     let stopped = StoppedNode::open(identity(world), &node.disk);
     let mut damage = stopped
@@ -265,7 +264,7 @@ pub(super) fn missing(world: &World) -> Vec<Damage> {
 }
 
 /// Whether `restore` reads the data of [`purged`] from that node.
-pub(super) fn restores_all(world: &World) -> bool {
+pub(crate) fn restores_all(world: &World) -> bool {
     let mut count = 0;
     let contents =
         StoppedNode::open(identity(world), &world.nodes[0].disk).read(&world.spec, &mut |_, _| {
@@ -275,7 +274,7 @@ pub(super) fn restores_all(world: &World) -> bool {
     count == 4 && contents == Ok(Contents::new(4, [(KEY, 3)]))
 }
 
-pub(super) fn serves(world: &mut World, count: u64, offsets: &[(ConsumerKey, u64)]) -> bool {
+pub(crate) fn serves(world: &mut World, count: u64, offsets: &[(ConsumerKey, u64)]) -> bool {
     let expected = Vec::from_iter((0..count).map(|number| (number, text(number))));
     (0..world.nodes.len()).all(|node| {
         world.all_messages(node) == expected
@@ -284,7 +283,7 @@ pub(super) fn serves(world: &mut World, count: u64, offsets: &[(ConsumerKey, u64
 }
 
 /// The losses that damage explains. A crash of all nodes has others.
-pub(super) fn alarms(world: &mut World) -> Vec<Loss> {
+pub(crate) fn alarms(world: &mut World) -> Vec<Loss> {
     let planes = world.nodes.iter_mut().filter_map(|it| it.plane.as_mut());
     let of_crash = [LossCause::QuorumRestarted, LossCause::WritesLost];
     let losses = planes.flat_map(|plane| plane.take_losses());
@@ -293,13 +292,13 @@ pub(super) fn alarms(world: &mut World) -> Vec<Loss> {
         .collect()
 }
 
-pub(super) fn reports(world: &mut World, name: &str) -> bool {
+pub(crate) fn reports(world: &mut World, name: &str) -> bool {
     let path = Some(file(name).to_string());
     alarms(world).iter().any(|loss| loss.file == path)
 }
 
 #[track_caller]
-pub(super) fn assert_costs_nothing(world: &mut World) {
+pub(crate) fn assert_costs_nothing(world: &mut World) {
     assert_eq!(missing(world), []);
     assert!(restores_all(world));
     assert!(start(world), "{}", world.picture());
@@ -309,7 +308,7 @@ pub(super) fn assert_costs_nothing(world: &mut World) {
 }
 
 #[track_caller]
-pub(super) fn assert_next_purge_works(world: &mut World) {
+pub(crate) fn assert_next_purge_works(world: &mut World) {
     order_purge(world);
     world.tick(100);
     assert!(serves(world, 0, &[]), "{}", world.picture());

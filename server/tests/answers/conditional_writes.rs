@@ -122,7 +122,7 @@ fn a_write_is_executed_only_at_the_expected_end() {
         assert!(writer.store(kind, 2, 1).status >= 400, "{kind}");
     }
 
-    // Retention leaves the end where it is, and a purge takes it back to 0.
+    // Retention leaves the end where it is, and so does a purge, since an offset is stored.
     writer.call("PUT", "", &json!({ "message_expiry": 1_000_000 }));
     wait_until("retention", LIMIT, || {
         (writer.count() == 0).then_some(()).ok_or_else(String::new)
@@ -130,7 +130,7 @@ fn a_write_is_executed_only_at_the_expected_end() {
     assert_eq!([0, 2].map(|end| writer.send(end)), [MISMATCH, Ok(2)]);
     writer.call("DELETE", "/purge", &Value::Null);
     let writer = Writer::new(&cluster, 0, &token);
-    assert_eq!([4, 0].map(|end| writer.send(end)), [MISMATCH, Ok(0)]);
+    assert_eq!([0, 4].map(|end| writer.send(end)), [MISMATCH, Ok(4)]);
 }
 
 #[test]

@@ -119,7 +119,7 @@ async fn a_store_for_a_purged_batch_skips_no_new_message() {
         "it was not served there"
     );
 
-    // A client would repeat a refused store until the partition has a message at that offset.
+    // The store is discarded too if the purge has kept the numbering.
     purge().await;
     assert_eq!(offset_after_store(&member, 0, 1).await, None);
 }

@@ -12,6 +12,8 @@ use crate::support::{PASSWORD, USER};
 const EXTERNAL: u64 = u64::MAX - 7;
 /// The names of the offset files of group 0: "nothing read yet", and the external offset.
 const FILES: [&str; 2] = ["3489660928", "3758096384"];
+/// The name of the file by which a partition remembers that a purge has kept its numbering.
+const PURGE_START: &str = "4026531839";
 /// Topic and partition. The second partition of each topic has no messages.
 const PLACES: [(u32, u32); 4] = [(0, 0), (0, 1), (1, 0), (1, 1)];
 
@@ -37,9 +39,13 @@ fn seek(site: &mut Site, (topic, partition): (u32, u32), next: u64) {
 }
 
 fn wait_for_files(site: &mut Site, wanted: &[&str]) {
+    wait_for_files_in(site, &PLACES, wanted);
+}
+
+fn wait_for_files_in(site: &mut Site, places: &[(u32, u32)], wanted: &[&str]) {
     site.cluster.wait("the offset files", |cluster| {
         for node in cluster.all() {
-            for (topic, partition) in PLACES {
+            for (topic, partition) in places {
                 let folder =
                     format!("streams/0/topics/{topic}/partitions/{partition}/offsets/groups");
                 let entries = fs::read_dir(cluster.data(node).join(&folder))
@@ -139,7 +145,27 @@ fn they_survive_the_kill_of_a_single_node_and_go_with_a_purge() {
     site.start();
     assert_kept(&mut site);
     TOPICS.iter().for_each(|topic| site.purge(topic));
-    wait_for_files(&mut site, &[]);
+    wait_for_files_in(&mut site, &[(0, 0), (1, 0)], &[PURGE_START]);
+    wait_for_files_in(&mut site, &[(0, 1), (1, 1)], &[]);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_restored_partition_keeps_its_numbering_at_the_next_purge() {
+    let mut site = with_groups(1);
+    store_both(&mut site);
+    TOPICS.iter().for_each(|topic| site.purge(topic));
+    let backup = site.path("backup");
+    succeeds(&mut site.backup(&backup));
+    let mut restored = Site::restored(1, &backup);
+    for (index, topic) in TOPICS.into_iter().enumerate() {
+        restored.purge(topic);
+        restored.send((topic, 0), 1, 10);
+        let record = restored.get(0, &format!("/streams/0/topics/{index}"));
+        let partition = &record["partitions"][0];
+        assert_eq!(partition["messages_count"], 1);
+        assert!(partition["current_offset"].as_u64() >= Some(10), "{record}");
+    }
 }
 
 #[test]

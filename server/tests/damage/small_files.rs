@@ -74,7 +74,8 @@ fn a_damaged_purge_generation_takes_no_message_and_hides_no_purge() {
         scene.expect(0, topic, 0..4);
         scene.expect_offset(0, topic, Some(2));
         purge(&scene, topic);
-        assert_eq!(scene.send(topic, 0..1), 0);
+        assert_eq!(scene.send(topic, 4..5), 4);
+        scene.expect(0, topic, 4..5);
     }
     assert!(
         scene

@@ -239,7 +239,13 @@ impl Client {
                 let known = messages
                     .partition_point(|message| record.outages.precedes(message.offset, from));
                 record.on_polled((place, source), from, &messages[known..]);
-                from += (messages.len() - known) as u64;
+                if let Some(last) = messages[known..].last() {
+                    // The record has reported an offset that has no position.
+                    from = record
+                        .outages
+                        .position(last.offset)
+                        .map_or(from, |it| it + 1);
+                }
                 match messages.last() {
                     Some(last) if last.offset < polled.current_offset => next = last.offset + 1,
                     _ => return Ok(from),

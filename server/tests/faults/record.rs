@@ -60,6 +60,8 @@ pub(crate) struct Facts {
     answered: BTreeMap<(usize, u32), u64>,
     /// No poll with auto-commit can have returned this offset or a later one.
     undelivered: u64,
+    /// Whether such a poll has returned messages. Until then `undelivered` counts from the start.
+    has_delivered: bool,
 }
 
 impl Facts {
@@ -79,6 +81,9 @@ struct Partition {
     facts: Facts,
     /// The era from which replies count; `u64::MAX` during a reset.
     since: u64,
+    /// The position of the first message. A purge may keep the numbering, so after a reset it is
+    /// not known until a poll from an earlier position shows it.
+    start: Option<u64>,
     /// Stores that may take effect at any later time, so that their offsets prove nothing.
     stray: BTreeSet<(u32, u64)>,
 }
@@ -90,6 +95,7 @@ impl Partition {
             checker: Checker::new(Duplicates::Forbidden, Jumps::After(outages)),
             facts: Facts::default(),
             since: 0,
+            start: Some(0),
             stray: BTreeSet::new(),
         }
     }
@@ -195,6 +201,7 @@ impl Record {
             let mut partition = lock(partition);
             partition.since = u64::MAX;
             partition.facts = Facts::default();
+            partition.start = None;
             partition.checker.on_purge();
         }
     }
@@ -230,6 +237,13 @@ impl Record {
     ) {
         let ids: Vec<_> = messages.iter().map(id_if_intact).collect();
         self.judge(at, |partition| {
+            if let (None, Some(first)) = (partition.start, messages.first()) {
+                let first = self.outages.position(first.offset)?;
+                let known = partition.checker.observed_start(at.0.partition);
+                let is_start = first > from && known.is_none_or(|known| known >= first);
+                partition.start = is_start.then_some(first);
+            }
+            let from = from.max(partition.start.unwrap_or(0));
             for ((offset, message), id) in (from..).zip(messages).zip(ids) {
                 let id = id.ok_or_else(|| format!("offset {} was altered", message.offset))?;
                 if self.outages.position(message.offset)? != offset {
@@ -261,7 +275,11 @@ impl Record {
         };
         self.on_polled(at, first, messages);
         self.judge(at, |partition| {
-            let due = partition.facts.undelivered;
+            let mut due = partition.facts.undelivered;
+            if !std::mem::replace(&mut partition.facts.has_delivered, true) {
+                let known = partition.checker.observed_start(at.0.partition);
+                due += partition.start.or(known).unwrap_or(0);
+            }
             partition.facts.undelivered = due.max(first + messages.len() as u64);
             if first <= due {
                 Ok(())

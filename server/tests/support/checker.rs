@@ -226,7 +226,7 @@ impl Checker {
         *count == 1
     }
 
-    /// The topic was purged or created again, so offsets begin anew.
+    /// The topic was purged or created again, so offsets may begin anew.
     pub(crate) fn on_purge(&mut self) {
         self.partitions.clear();
         for message in self.messages.values_mut() {
@@ -348,6 +348,12 @@ impl Checker {
     pub(crate) fn acknowledged_end(&self, id: u32) -> u64 {
         let last = self.partitions.get(&id).and_then(Partition::last_batch);
         last.map_or(0, |batch| batch.end)
+    }
+
+    /// The position of the first message that was acknowledged or read.
+    pub(crate) fn observed_start(&self, id: u32) -> Option<u64> {
+        let (position, ..) = self.partitions.get(&id)?.observed.first()?;
+        Some(*position)
     }
 
     /// The position after the last message that was acknowledged or read.

@@ -5,6 +5,7 @@
 //! run of committed messages, as they were written. A node that knows of a purge serves nothing
 //! from before it, and puts no new message there.
 
+mod purges;
 mod reads;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use biplane_wire::{
     xxh3,
 };
 
+use self::purges::Numbering;
+pub(super) use self::purges::is_purge;
 use super::sends::{SendKey, send_of};
 use super::{GroupKey, Violation};
 use crate::cipher::decrypted;
@@ -26,9 +29,8 @@ use crate::machine::Machine;
 
 /// The client that the server's own requests name.
 pub(super) const SERVER: ClientId = ClientId(u128::MAX);
-/// A purge marker deletes the offset of this group; its request number is the generation.
-const PURGE_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX);
-/// The same for retention; the request number is the offset of a drop marker, or [`ROLL`].
+/// A marker of retention deletes the offset of this group; its request number is the offset of a
+/// drop marker, or [`ROLL`].
 const RETENTION_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const ROLL: u64 = 1 << 63;
 /// The same for a drop marker that ignores consumers.
@@ -74,6 +76,7 @@ pub struct Partition {
     epochs: Vec<Epoch>,
     /// Purges that metadata has committed.
     purges: u64,
+    numbering: Numbering,
     /// Where the messages end after each op that has moved their end.
     ends: BTreeMap<Op, End>,
     /// The same after each send.
@@ -104,10 +107,11 @@ impl Partition {
         self.epochs.last().map_or(0, |epoch| epoch.next)
     }
 
-    /// The offset behind the last jump that the messages have passed in this generation.
+    /// The offset behind the last jump that the messages have passed in this generation, or else
+    /// its start.
     pub(crate) fn resumed_at(&self) -> u64 {
         let last = self.epochs.last().and_then(|epoch| epoch.resumed_at.last());
-        last.copied().unwrap_or(0)
+        last.copied().unwrap_or(self.start())
     }
 
     /// That of the last purge marker.
@@ -313,10 +317,6 @@ pub(crate) fn base_offset(prepare: &Message) -> Option<u64> {
     found.first().map(|(offset, _)| *offset)
 }
 
-pub(super) fn is_purge(prepare: &Message) -> bool {
-    is_marker(prepare, PURGE_MARKER)
-}
-
 pub(crate) fn is_jump(prepare: &Message) -> bool {
     is_marker(prepare, JUMP_MARKER)
 }
@@ -342,7 +342,9 @@ impl Messages {
             facts.expires
                 || offset.max(1) <= facts.deleted_up_to
                 || partition.is_some_and(|known| {
-                    known.is_dropped(machine.purge_generation(group), offset)
+                    let generation = machine.purge_generation(group);
+                    offset < known.start_of(generation)
+                        || known.is_dropped(generation, offset)
                         || known.may_skip(offset..offset + 1)
                 })
         })
@@ -369,20 +371,13 @@ impl Messages {
         }
         let op = header.op();
         let partition = self.partitions.entry(key).or_default();
-        let generation = header.request().0;
         if (is_marker(prepare, RETENTION_MARKER) || is_marker(prepare, STRICT_DROP_MARKER))
             && header.request().0 != ROLL
             && let Some(epoch) = partition.epochs.last_mut()
         {
             epoch.dropped_below = epoch.dropped_below.max(header.request().0);
         }
-        if is_marker(prepare, PURGE_MARKER) && generation > partition.generation() {
-            partition.epochs.push(Epoch {
-                generation,
-                ..Epoch::default()
-            });
-            partition.ends.insert(op, (generation, 0));
-        }
+        partition.follow_purges(key, prepare)?;
         if is_jump(prepare) {
             let skipped = partition.next_offset()..header.request().0;
             let end = (partition.generation(), skipped.end);
@@ -582,12 +577,6 @@ impl Messages {
             return Err(Violation::new("O5 acknowledged kept", key.group, text));
         }
         Ok(())
-    }
-
-    /// Metadata has committed this many purges of a partition.
-    pub fn purged(&mut self, key: GroupKey, purges: u64) {
-        let partition = self.partitions.entry(key).or_default();
-        partition.purges = partition.purges.max(purges);
     }
 }
 

@@ -5,7 +5,9 @@
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_server::core::{Input, Setup, ShardJob};
+use biplane_wire::GroupId;
 
+use super::PlanesNode;
 use super::draws::Draws;
 use crate::options::Sharding;
 
@@ -76,5 +78,19 @@ impl Threads {
 
     pub(super) fn planes(&self) -> impl Iterator<Item = &PartitionPlane> {
         self.jobs.iter().map(ShardJob::partitions)
+    }
+}
+
+impl PlanesNode {
+    /// The partition planes, here and on other threads.
+    pub(super) fn planes(&self) -> impl Iterator<Item = &PartitionPlane> {
+        self.core.partition_planes().chain(self.threads.planes())
+    }
+
+    /// The plane in which a group runs; any other knows nothing of it.
+    pub(super) fn plane(&self, group: GroupId) -> &PartitionPlane {
+        let away = || self.threads.planes().find(|it| it.replica(group).is_some());
+        let found = self.core.partition_plane(group).or_else(away);
+        found.unwrap_or(self.core.partitions())
     }
 }

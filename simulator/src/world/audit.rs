@@ -111,7 +111,8 @@ impl World {
         let (up_to, expires) = facts.map_or((0, false), |it| (it.deleted_up_to, it.expires));
         let partition = self.oracles.messages.partition(key);
         let is_gap = |first| {
-            partition.is_some_and(|it| it.may_skip(next.max(up_to + u64::from(up_to > 0))..first))
+            let from = next.max(up_to + u64::from(up_to > 0));
+            partition.is_some_and(|it| it.may_skip(from.max(it.start())..first))
         };
         let may_begin = |first: u64| {
             first == next

@@ -296,6 +296,12 @@ impl World {
         let key = GroupKey::of(found.key.group, &found.facts);
         if found.facts.purges > 0 {
             self.oracles.messages.purged(key, found.facts.purges);
+            // Below the feature level, or once damage has taken the offsets, a purge restarts at 0.
+            let machine = self.machine(node);
+            let may_keep = machine.is_some_and(|it| it.may_keep_numbering(key.group));
+            if !may_keep || self.counters.get("damaged: offset files") > 0 {
+                self.oracles.messages.may_restart(key, found.facts.purges);
+            }
         }
         for message in &found.messages {
             if self.applies_lost(node, found.key, message)? {

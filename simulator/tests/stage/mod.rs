@@ -10,6 +10,7 @@ mod freeze;
 mod groups;
 pub(crate) mod lost_files;
 mod pipelines;
+mod purges;
 mod removals;
 mod space;
 mod strict_retention;

@@ -30,6 +30,8 @@ pub(crate) struct Peers {
     /// Whether all replicas accept any prepare that fits a frame, in their prepare logs and in a
     /// state transfer.
     pub(crate) all_support_large_prepares: bool,
+    /// Whether all replicas understand a purge marker that keeps the numbering.
+    pub(crate) all_support_kept_numbering: bool,
     disconnected: ReplicaSet,
     current_release: ReplicaSet,
     older: ReplicaSet,
@@ -46,6 +48,7 @@ impl Peers {
             all_support_jumps: false,
             all_support_sums: false,
             all_support_large_prepares: false,
+            all_support_kept_numbering: false,
             disconnected: ReplicaSet::EMPTY,
             current_release: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,

@@ -211,6 +211,7 @@ impl Features {
         conditions.features.shared_commits = self.has(Feature::SharedCommits);
         conditions.features.compression = self.has(Feature::Compression);
         conditions.features.large_prepares = self.has(Feature::LargePrepares);
+        conditions.features.kept_numbering = self.has(Feature::KeptNumbering);
         conditions.features.jumps = own.logs_jumps;
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()

@@ -1,5 +1,5 @@
 //! The members of consumer groups: who they are, the warning before a purge, and the refusal of a
-//! deletion. Offsets can begin at 0 again after those, and a running official client drops those it
+//! deletion. Offsets may begin at 0 again after those, and a running official client drops those it
 //! has seen.
 
 use std::collections::BTreeMap;
@@ -113,8 +113,8 @@ pub(super) fn warn(cluster: &Cluster, stream: &Target, topics: &[&Value]) {
 
 fn advise(lines: &[String]) {
     words::complain(
-        "stop the consumers first: offsets begin at 0 again after a purge or in a new topic, and a \
-         running consumer skips those that it has seen",
+        "stop the consumers first: offsets begin at 0 again in a new topic, and in a purged \
+         partition without a stored offset, and a running consumer skips those that it has seen",
     );
     for line in lines.iter().take(NAMED_MAX) {
         words::complain(line);

@@ -50,6 +50,7 @@ pub(super) fn finish(
         // group with that id would inherit them.
         let topic = state.streams().partition(spec.group);
         contents.offsets.retain(|key, _| match key.owner() {
+            _ if *key == ConsumerKey::PURGE_START => true,
             ConsumerKey::Consumer(_) => true,
             ConsumerKey::Group(id) => {
                 topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(id)))

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::scene::{CAUGHT_UP, assert_copied, messages, position, send, send_to_all};
+use super::scene::{CAUGHT_UP, assert_copied, messages, position, send, send_to_all, site_with};
 use crate::commands::site::Site;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
@@ -46,7 +46,8 @@ fn new_messages_partitions_and_positions_arrive_and_a_member_keeps_its_position(
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_copy_that_follows_stops_when_either_topic_is_disturbed() {
-    let site = Site::start(1);
+    // At this level a purge restarts the offsets in spite of the copy's own, as in Apache Iggy.
+    let site = site_with("[node]\nfeature_level_max = 5");
     let run = |words: &str| drop(site.run(&format!("{words} --yes")));
     let purge = || {
         run("topic purge s t");

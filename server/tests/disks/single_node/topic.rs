@@ -53,8 +53,19 @@ struct Partition {
     stored: Option<u64>,
     /// Later stores without an answer.
     uncertain: Vec<u64>,
-    /// Retention was seen to have removed all messages below this offset.
+    /// Retention or a purge was seen to have removed all messages below this offset.
     start: u64,
+    /// Set from a purge until a read has shown the first message after it.
+    purged: Option<Purged>,
+}
+
+/// Where a purged partition may begin.
+#[derive(Debug, Clone, Copy, Default)]
+struct Purged {
+    /// The end that the client has seen. Unanswered sends may have moved it.
+    end: u64,
+    must_keep_numbering: bool,
+    may_keep_numbering: bool,
 }
 
 #[derive(Clone)]
@@ -205,8 +216,14 @@ impl Topic {
                 return Err(error);
             }
         }
+        for (id, partition) in (0..).zip(&mut self.partitions) {
+            let purged = partition.after_purge(self.checker.observed_end(id));
+            *partition = Partition {
+                purged: (next == Phase::Live).then_some(purged),
+                ..Partition::default()
+            };
+        }
         self.checker.on_purge();
-        self.partitions.fill(Partition::default());
         self.removals += 1;
         self.phase = next;
         Ok(())
@@ -265,6 +282,7 @@ impl Topic {
         let next = self.partitions[id as usize].unconsumed();
         let count = self.random.between(1, 60) as u32;
         let polled = client.poll(STREAM, &self.name, id, next, count)?;
+        let next = self.partitions[id as usize].first_expected(next, &polled.messages);
         for (offset, message) in (next..).zip(&polled.messages) {
             assert_eq!(message.offset, offset, "{} {id}", self.name);
             self.on_read(id, message);
@@ -303,7 +321,7 @@ impl Topic {
         let partition = &mut self.partitions[id as usize];
         let highest = match self.fate {
             Fate::Trimmed => partition.unconsumed(),
-            _ => 0,
+            _ => partition.start,
         };
         let permitted = partition.start..=highest;
         assert!(
@@ -365,6 +383,9 @@ impl Topic {
             let Some(first) = messages.first() else {
                 return held;
             };
+            if self.fate == Fate::Purged {
+                next = self.partitions[id as usize].first_expected(next, &messages);
+            }
             // Retention may run between two polls.
             if self.fate == Fate::Trimmed && first.offset > next {
                 held.clear();
@@ -380,6 +401,32 @@ impl Topic {
 }
 
 impl Partition {
+    fn after_purge(&self, observed_end: u64) -> Purged {
+        let earlier = self.purged.unwrap_or_default();
+        let must = self.stored.is_some() || self.start > 0 || earlier.must_keep_numbering;
+        Purged {
+            end: observed_end.max(earlier.end),
+            must_keep_numbering: must,
+            may_keep_numbering: must || !self.uncertain.is_empty() || earlier.may_keep_numbering,
+        }
+    }
+
+    /// Returns the offset with which `messages`, polled from `next`, must begin. The first ones
+    /// after a purge show where the partition begins.
+    fn first_expected(&mut self, next: u64, messages: &[RawMessage]) -> u64 {
+        if let Some(first) = messages.first()
+            && let Some(purged) = self.purged.take()
+        {
+            self.start = first.offset;
+            let is_permitted = match self.start {
+                0 => !purged.must_keep_numbering,
+                start => purged.may_keep_numbering && start >= purged.end,
+            };
+            assert!(is_permitted, "begins at {} after {purged:?}", self.start);
+        }
+        next.max(self.start)
+    }
+
     /// The offset after the last one that the consumer has stored, or may have stored.
     fn unconsumed(&self) -> u64 {
         let last = self.uncertain.last().copied().or(self.stored);

@@ -53,6 +53,49 @@ fn contiguous_offsets_pass_and_gaps_and_reuse_are_found() {
     assert!(commit(&mut messages, 3, &[4], 2).is_err());
 }
 
+/// Commits an op that the server has requested for a consumer group's offset, with a trailer.
+fn commit_own(
+    to: &mut Messages,
+    parent: Option<&Message>,
+    (id, offset): (u32, Option<u64>),
+    trailer: &[u8],
+) -> Result<Message, Violation> {
+    let mut header = PrepareHeader::new(Command::Prepare);
+    let parent = parent.map(|it| it.header::<PrepareHeader>());
+    let op = parent.map_or(Op(2), |it| it.op().next());
+    header.set_op(op);
+    header.set_parent(parent.map(|it| it.frame.checksum()).unwrap_or_default());
+    header.set_client(SERVER);
+    header.set_request(biplane_wire::RequestNumber(op.0));
+    header.set_operation(match offset {
+        Some(_) => Operation::StoreConsumerOffset,
+        None => Operation::DeleteConsumerOffset,
+    });
+    let partition = key().group.unpack().expect("a partition");
+    let body =
+        biplane_partition_plane::offset_request::encode(ConsumerKey::Group(id), partition, offset);
+    let prepare = prepare::build_with_body(header, &[&body[..], trailer].concat());
+    to.committed(key(), &prepare, true).map(|_| prepare)
+}
+
+#[test]
+fn a_purge_keeps_the_numbering_for_a_consumer_and_from_then_on() {
+    const PURGE: (u32, Option<u64>) = (u32::MAX, None);
+    for (first, second, is_right) in [
+        (2_u64, 2_u64, true),
+        (0, 0, false),
+        (1, 1, false),
+        (2, 0, false),
+    ] {
+        let mut messages = Messages::default();
+        commit(&mut messages, 1, &[1, 2], 0).expect("first");
+        let store = commit_own(&mut messages, None, (0, Some(1)), &[]).expect("a store");
+        let purged = commit_own(&mut messages, Some(&store), PURGE, &first.to_le_bytes())
+            .and_then(|it| commit_own(&mut messages, Some(&it), PURGE, &second.to_le_bytes()));
+        assert_eq!(purged.is_ok(), is_right, "{first} {second}");
+    }
+}
+
 #[test]
 fn offsets_start_again_after_a_purge_and_only_then() {
     let mut messages = Messages::default();

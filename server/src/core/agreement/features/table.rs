@@ -41,6 +41,8 @@ pub(in crate::core) enum Feature {
     Compression,
     /// A `persisted` topic accepts batches above 64 MiB, which an older backup could not log.
     LargePrepares,
+    /// A purge keeps the numbering of a partition with consumers. An older backup would restart it.
+    KeptNumbering,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -77,7 +79,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 21] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -93,6 +95,7 @@ impl Feature {
         Self::SharedCommits,
         Self::Compression,
         Self::LargePrepares,
+        Self::KeptNumbering,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -131,6 +134,7 @@ impl Feature {
             Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
             Self::Compression      => ("compression", Requirement::Level(Level::COMPRESSION)),
             Self::LargePrepares    => ("large prepares",       Requirement::Level(Level(6))),
+            Self::KeptNumbering    => ("kept numbering",       Requirement::Level(Level(6))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

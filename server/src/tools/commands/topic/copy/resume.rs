@@ -83,7 +83,8 @@ impl Pair<'_, '_> {
         // Read last, so that it covers all that a second run has copied.
         let source = self.reader.bounds(self.source)?;
         let next = match (stored, last) {
-            (None, _) if end == 0 => source.oldest,
+            // A purge may have kept the numbering, so the end does not count the messages since.
+            (None, None) if end == 0 || self.target.was_purged() => source.oldest,
             (None, _) => {
                 return Err(self.mismatch(
                     "has had messages, but has no checkpoint of a copy from this source. Either \

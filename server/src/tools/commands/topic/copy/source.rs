@@ -1,5 +1,6 @@
 //! What a copy needs from its source, which is a cluster, a backup, or a server of protocol 0.11.
 
+use biplane_metadata_plane::state::streams;
 use biplane_wire::ErrorCode;
 
 use super::description::Description;
@@ -17,6 +18,12 @@ pub(super) const READERS_MAX: usize = 16;
 pub(super) struct Partition {
     pub(super) id: u32,
     pub(super) incarnation: u64,
+}
+
+impl Partition {
+    pub(super) fn was_purged(self) -> bool {
+        self.incarnation >> streams::Partition::REVISION_BITS > 0
+    }
 }
 
 /// Where the messages of a partition lie.
