@@ -201,6 +201,7 @@ mod format {
     pub(crate) mod range_request;
     pub(crate) mod removal;
     pub(crate) mod reply;
+    pub mod restore_jump;
     mod segment;
     pub(crate) mod segment_manifest;
     pub mod segments;
@@ -300,7 +301,8 @@ pub use format::payload_api::send_request;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
-    batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, segments, status,
+    batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, restore_jump,
+    segments, status,
 };
 #[doc(hidden)]
 pub use group::QueueUse;

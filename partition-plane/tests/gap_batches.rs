@@ -11,7 +11,7 @@ use biplane_partition_plane::offline::{Contents, restored_files};
 use biplane_partition_plane::recovery::{self, NodeIdentity};
 use biplane_partition_plane::segments::{index_name, log_name};
 use biplane_partition_plane::{
-    Damage, DurabilityPolicy, Input, Limits, PartitionPlane, TopicOptions, gap,
+    Damage, DurabilityPolicy, Input, Limits, PartitionPlane, TopicOptions, gap, restore_jump,
 };
 use biplane_wire::{ReplicaId, stamp_batch};
 
@@ -216,6 +216,49 @@ fn a_node_that_is_refilled_with_a_filler_knows_it_and_sheds_it() {
     world.tick(600);
     assert_eq!(stored_bytes(&world.nodes[2].disk), 11 * BATCH);
     assert_whole(&mut world, 2, SKIPPED.end + 1);
+}
+
+#[test]
+fn the_gap_of_a_restore_is_never_filled_and_its_transfer_waits_for_jumps() {
+    const UNIT: u64 = restore_jump::UNIT;
+    for policy in POLICIES {
+        let mut world = cluster([Layout::Jumped(&[0]); 3], policy, SKIPPED.start);
+        (0..3).for_each(|node| world.crash(node, false));
+        for node in 0..2 {
+            let mut disk = folder(&world, node, Layout::Jumped(&[0]), SKIPPED.start);
+            let mut contents = Contents::new(SKIPPED.start, []);
+            contents.jump();
+            for start in [SKIPPED.start, contents.end] {
+                disk.put(&file(&log_name(start)), &[]);
+                disk.put(&file(&index_name(start)), &[]);
+            }
+            for (name, bytes) in restored_files(identity(node), &world.spec, &contents) {
+                disk.put(&file(&name), &bytes);
+            }
+            world.nodes[node].disk = disk;
+            world.nodes[node].options.stopped_cleanly = true;
+        }
+        world.nodes[2].disk = MemoryDisk::new();
+        world.nodes[2].refilled_revision = 7;
+        (0..3).for_each(|node| start(&mut world, node));
+        world.tick(600);
+        assert_eq!(world.send(&[text(UNIT)]), UNIT);
+        world.tick(600);
+        assert_eq!(plane(&world, 2).stats(group()).unwrap().messages_count, 0);
+        allow_jumps(&mut world);
+        world.converge(6_000);
+        assert_eq!(stored_bytes(&world.nodes[2].disk), 11 * BATCH);
+        assert_eq!(world.all_messages(2).pop(), Some((UNIT, text(UNIT))));
+    }
+}
+
+#[test]
+fn offsets_below_a_restored_partition_without_older_messages_are_a_gap() {
+    let layout = Layout::Jumped(&[restore_jump::UNIT]);
+    let mut world = cluster([layout; 3], POLICIES[0], restore_jump::UNIT);
+    world.tick(100);
+    let skipped = 0..restore_jump::UNIT;
+    assert_eq!(plane(&world, 0).gaps(group()), [skipped]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod generations;
 mod held;
 mod histories;
 mod json;
+mod jumps;
 mod key_changes;
 mod later_runs;
 mod losses;

@@ -195,6 +195,8 @@ fn a_running_consumer_of_0_11_gets_what_is_sent_after_a_kill_or_a_restore_of_all
         }
         let backup = site.path("backup");
         succeeds(&mut site.backup(&backup));
+        // The consumer reads beyond the backup.
+        deliver(&mut site, 5);
         site.cluster.stop_all();
         for node in site.cluster.all() {
             site.cluster.wipe(node);

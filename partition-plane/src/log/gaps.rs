@@ -1,8 +1,8 @@
 //! Finds the gaps in a partition's offsets, so that polls and statistics can skip them.
 //!
-//! A gap is a range of offsets without messages, which an offset jump leaves after a possible loss.
-//! On disk, an empty segment begins each gap. A jump that is not flushed yet is an op in memory. A
-//! gap can also be stored as *gap batches*: placeholders that consumers never see.
+//! A gap is a range of offsets without messages, which an offset jump leaves after a possible loss
+//! or a restore. On disk, an empty segment begins each gap. A jump that is not flushed yet is an op
+//! in memory. A gap can also be stored as *gap batches*: placeholders that consumers never see.
 
 use std::ops::Range;
 

@@ -29,6 +29,7 @@ use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::marker::Marker;
 use crate::format::paths::{INSTALL_BEGUN_FILE, Paths};
 use crate::format::purge_record::{self, Floor};
+use crate::format::restore_jump;
 use crate::format::segment_manifest::{
     END_NAME, EndRecord, ScrubPosition, SegmentTable, TABLE_NAME,
 };
@@ -65,6 +66,12 @@ impl Contents {
     /// Returns the contents after a purge that continues at offset `start`.
     fn purged(start: u64) -> Self {
         Self::new(start, consumer_offsets::after_purge(start))
+    }
+
+    /// Moves the end far above every offset that the old cluster can have assigned.
+    pub fn jump(&mut self) {
+        self.offsets = self.clamped().collect();
+        self.end = restore_jump::target(self.end);
     }
 
     /// Returns the consumer offsets, clamped to the last message.

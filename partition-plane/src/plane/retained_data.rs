@@ -13,6 +13,7 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use super::topic_survey::{TopicUse, Topics, readers_of};
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::restore_jump;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::problems::findings::Skip;
@@ -66,13 +67,16 @@ impl PartitionPlane {
     }
 
     /// Returns the offset ranges without messages, ascending: those skipped after a possible loss,
-    /// and those filled with gap batches.
+    /// those filled with gap batches, and those before the oldest segment that a restore may have
+    /// skipped.
     pub fn gaps(&self, group: GroupId) -> Vec<Range<u64>> {
         let Some(part) = self.running(group).map(|group| group.part()) else {
             return Vec::new();
         };
         let filled = part.segments.gap_runs.iter().map(|run| run.offsets.clone());
         let mut gaps: Vec<_> = part.gaps().chain(filled).collect();
+        let restored_at = restore_jump::last_target(part.segments.start());
+        gaps.extend((restored_at > 0).then_some(0..restored_at));
         gaps.sort_by_key(|gap| gap.start);
         gaps
     }

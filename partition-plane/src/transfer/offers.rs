@@ -24,6 +24,7 @@ use biplane_wire::{
 use super::checksum_scheme::ChecksumScheme;
 use crate::format::gap::GapSegment;
 use crate::format::marker::Marker;
+use crate::format::restore_jump::is_too_long_to_fill;
 use crate::format::segments::Segment;
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
@@ -34,6 +35,8 @@ use crate::recovery::scan;
 /// The sending side of a partition's state transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
+    /// Whether the log has said that a gap of a restore prevents offers.
+    has_warned_of_gap: bool,
     stage: Stage,
     /// The tick before which client requests are not queued again.
     cooldown_until: u64,
@@ -176,6 +179,13 @@ impl Offers {
                 Some(spec) => cx.transfer_provider.offer(ticket, spec, &mut out),
                 // `false`: the refusal is not transient.
                 None => cx.transfer_provider.refuse(&ticket, false, &mut out),
+            }
+            if lacks_jumps(part, cx) && !std::mem::replace(&mut self.has_warned_of_gap, true) {
+                tracing::warn!(
+                    group = %part.id(),
+                    "a restored partition cannot refill a peer while a node runs Apache Iggy, or \
+                     a release before 0.2.0: upgrade that node"
+                );
             }
         }
         self.carry_out(out, part, cx);
@@ -374,7 +384,8 @@ fn artifact(scheme: ChecksumScheme, part: &Partition, segment: &Segment) -> Arti
 /// oldest message. Each has the name of an empty or absent segment, and the disk reads of that file
 /// limit how fast it is generated.
 fn gap_segments(part: &Partition) -> impl Iterator<Item = GapSegment> {
-    let pieces = part.segments.gaps().flat_map(|gap| {
+    let short = part.segments.gaps().filter(|gap| !is_too_long_to_fill(gap));
+    let pieces = short.flat_map(|gap| {
         let starts = gap.clone().step_by(GapSegment::OFFSETS_MAX as usize);
         starts.map(move |start| start..gap.end.min(start.saturating_add(GapSegment::OFFSETS_MAX)))
     });
@@ -429,6 +440,11 @@ pub(crate) fn consumer_offsets(
     }
 }
 
+/// Whether only a cluster with offset jumps can transfer the partition, and this is none.
+fn lacks_jumps(part: &Partition, cx: &Context) -> bool {
+    !cx.peers.all_support_jumps && part.segments.gaps().any(|gap| is_too_long_to_fill(&gap))
+}
+
 /// Builds the offer: the segments, and the consumer offsets with the deduplication table.
 fn offer(
     scheme: ChecksumScheme,
@@ -436,6 +452,9 @@ fn offer(
     purge_generation: u64,
     cx: &Context,
 ) -> Option<OfferSpec> {
+    if lacks_jumps(part, cx) {
+        return None;
+    }
     let commit_op = part.replica.commit_min();
     // For each client, `window` has a bit for each of its latest request numbers, set if that
     // request has committed.

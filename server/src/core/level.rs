@@ -25,6 +25,9 @@ impl Level {
     pub(super) const FIRST: Self = Self(1);
     /// The level from which segments may be compressed.
     pub(super) const COMPRESSION: Self = Self(5);
+    /// The level from which a restore may skip offsets. Older builds would try to fill that gap
+    /// for a node without offset jumps.
+    pub(super) const RESTORE_JUMPS: Self = Self(6);
     /// The highest level that this build knows.
     pub(super) const HIGHEST_KNOWN: Self = Self(6);
 }

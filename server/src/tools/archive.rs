@@ -148,7 +148,7 @@ pub(super) struct Manifest {
 pub(super) struct Part {
     /// Offset of the oldest message. The first chunk may begin with older ones.
     pub(super) first: u64,
-    /// Offset after the last message.
+    /// Offset that the next message gets.
     pub(super) end: u64,
     /// The view of the partition's primary. Earlier releases wrote none.
     #[serde(default)]
@@ -164,8 +164,18 @@ impl Part {
     }
 
     pub(super) fn messages(&self) -> u64 {
-        let count = |chunk: &Chunk| chunk.end.saturating_sub(chunk.first.max(self.first));
+        self.messages_from(0)
+    }
+
+    pub(super) fn messages_from(&self, offset: u64) -> u64 {
+        let first = offset.max(self.first);
+        let count = |chunk: &Chunk| chunk.end.saturating_sub(chunk.first.max(first));
         self.chunks.iter().map(count).sum()
+    }
+
+    /// The end as a poll reports it, without the skipped offsets behind the last message.
+    pub(super) fn messages_end(&self) -> u64 {
+        self.chunks.last().map_or(self.end, |chunk| chunk.end)
     }
 }
 

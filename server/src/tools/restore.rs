@@ -15,6 +15,7 @@ mod finish;
 mod follow;
 mod gauges;
 mod history;
+mod jumps;
 mod keys;
 mod local_finish;
 mod metadata;
@@ -38,6 +39,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::complete_generation::CompleteGeneration;
 use self::history::Direction;
+use self::jumps::{JUMPS_MAX, Jumps};
 use self::record::Record;
 use self::report::Report;
 use self::retry_limit::RetryLimit;
@@ -87,6 +89,16 @@ struct RestoreArgs {
     /// undone. What was acknowledged since is lost
     #[arg(long, requires = "generation")]
     accept_loss: bool,
+    /// New messages begin about N * 2^40 offsets later, so that running consumers skip none. Give
+    /// all nodes the same number, and a higher one than at the last restore from this backup
+    /// [default: 1; 0 for a final generation or a cleanly stopped single node]
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u8).range(..=JUMPS_MAX),
+        conflicts_with = "follow"
+    )]
+    jumps: Option<u8>,
     /// Keep the folder up to date with the backup, as a standby, and delete from it what the backup
     /// no longer has. A run with --generation ends this one, and makes the folder ready to serve
     #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
@@ -169,6 +181,11 @@ enum RestoreError {
         .0.display(), levels::COMPRESSION
     )]
     AboveLevel(PathBuf),
+    #[error(
+        "--jumps needs feature level {}, and node.feature_level_max is lower",
+        levels::RESTORE_JUMPS
+    )]
+    JumpsAboveLevel,
     #[error("{0}. The standby stops, and keeps what it has")]
     Stopped(Box<RestoreError>),
 }
@@ -183,6 +200,14 @@ struct Node {
     data: PathBuf,
     /// How the command reports on this node.
     format: Format,
+}
+
+impl Node {
+    /// Whether `node.feature_level_max` lets the folder have this feature level.
+    fn allows_level(&self, level: u8) -> bool {
+        let level_max = self.config.added().node.feature_level_max;
+        level_max.is_none_or(|level_max| level_max >= level)
+    }
 }
 
 impl RestoreError {
@@ -204,7 +229,7 @@ impl RestoreError {
             (_, Origin::Backup { .. }) => {
                 " (--accept-damage restores the rest, and lists the gaps)"
             }
-            (_, Origin::Node(_)) => "",
+            (_, Origin::Node { .. }) => "",
         };
         Self::Unusable(source.title.clone(), state, text, advice)
     }
@@ -256,6 +281,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         _ => target::read_record(&node.data)?,
     };
     compression::check_level(&node, &record)?;
+    jumps::check_level(&node, args)?;
     match record.whole.filter(|_| record.is_followed) {
         Some(complete) => local_finish::finish(&node, &location, complete, args),
         None => from_source(&node, &location, args),
@@ -335,7 +361,7 @@ fn check_order(
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
     if args.accept_damage
-        && let Origin::Node(copy) = source.origin
+        && let Origin::Node { path: copy, .. } = source.origin
     {
         return Err(RestoreError::NotBackup(copy.to_owned(), "--accept-damage"));
     }
@@ -439,8 +465,9 @@ fn copy_and_finish(
     let finished = standby
         .round(node, source, Run::Finish(&mut accept), progress)
         .and_then(|outcome| {
-            let forecast = finish::finish(&standby, node, source, outcome.contents)?;
-            Ok((outcome.copied_bytes, forecast))
+            let jumps = Jumps::of(node, source, &left_out, args);
+            let written = finish::finish(&standby, node, source, outcome.contents, jumps.count)?;
+            Ok((outcome.copied_bytes, jumps, written))
         });
     if let (Err(RestoreError::Removed(_)), None) = (&finished, &args.choice.generation) {
         let held = standby
@@ -460,14 +487,15 @@ fn copy_and_finish(
             standby.target.abandon()
         };
     }
-    let (copied_bytes, forecast) = finished?;
+    let (copied_bytes, jumps, written) = finished?;
     let report = Report {
         node,
         source,
         record: &standby.record,
         copied_bytes,
         left_out,
-        forecast,
+        jumps,
+        written,
     };
     report.show()?;
     Ok(Attempt::Finished)

@@ -201,7 +201,11 @@ pub(super) enum Origin<'a> {
         /// Name and freeze of the latest generation, if that is another one.
         later: Option<(Generation, Option<String>)>,
     },
-    Node(&'a Path),
+    Node {
+        path: &'a Path,
+        /// Whether it is a single node that has stopped cleanly, and so has all that it has served.
+        is_final: bool,
+    },
 }
 
 /// An open backup or data folder. No node or backup can write to a directory meanwhile.
@@ -277,6 +281,16 @@ impl Source<'_> {
         node::with(path, work)
     }
 
+    /// Whether it is a final generation whose freeze is not known to be undone.
+    pub(super) fn is_final(&self) -> bool {
+        let Origin::Backup { manifest, later } = &self.origin else {
+            return false;
+        };
+        // Nothing changes during a freeze, so a later run that is not of the same freeze means that
+        // it was undone.
+        manifest.is_final() && later.iter().all(|(_, freeze)| *freeze == manifest.freeze)
+    }
+
     /// Returns the content of the file with which a restored node refuses to start without the
     /// source's encryption key.
     pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
@@ -285,21 +299,21 @@ impl Source<'_> {
                 .key_fingerprint
                 .as_ref()
                 .map(|text| format!("{text}\n").into_bytes())),
-            Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
+            Origin::Node { path, .. } => files::read(&path.join(FINGERPRINT)),
         }
     }
 
     pub(super) fn used_keys(&self) -> UsedKeys {
         match &self.origin {
             Origin::Backup { manifest, .. } => manifest.keys(),
-            Origin::Node(path) => UsedKeys::read(&FileView::of(path)),
+            Origin::Node { path, .. } => UsedKeys::read(&FileView::of(path)),
         }
     }
 
     pub(super) fn manifest(&self) -> Option<&Manifest> {
         match self.origin {
             Origin::Backup { manifest, .. } => Some(manifest),
-            Origin::Node(_) => None,
+            Origin::Node { .. } => None,
         }
     }
 

@@ -64,7 +64,9 @@ fn compressed_folders_serve_and_are_sources_before_and_after_their_start() {
     for nodes in [1, 3] {
         let mut restored = Site::new(nodes);
         for node in 0..nodes {
-            let report = result(0, &mut compressing(restored.restore(node, &backup)));
+            // A jump would raise the level further.
+            let mut restore = compressing(restored.restore(node, &backup));
+            let report = result(0, restore.args(["--jumps", "0"]));
             assert_has(&report, json!({ "compressed": true }));
         }
         let data = restored.cluster.data(0);
@@ -135,7 +137,9 @@ fn a_held_feature_level_keeps_a_folder_plain_and_refuses_a_compressed_one() {
     assert_says(&told, "nothing is compressed");
     assert_eq!(compressed_count(&held), 0);
     assert_eq!(record_format(&held.cluster.data(0)), "2");
-    assert_equal(&held, &plain_restore(&backup));
+    let plain = Site::new(1);
+    succeeds(plain.restore(0, &backup).args(["--jumps", "0"]));
+    assert_equal(&held, &plain);
 }
 
 #[test]

@@ -7,7 +7,8 @@ use std::process::Command;
 use serde_json::json;
 
 use super::site::{
-    STREAM, Site, TOPICS, assert_says, ends_with, files, flip, messages, program, succeeds,
+    RESTORED, STREAM, Site, TOPICS, assert_says, ends_with, files, flip, messages, program,
+    succeeds,
 };
 use crate::support::deployment::LIMIT;
 use crate::support::raw_client::RawClient;
@@ -241,7 +242,7 @@ fn accepted_damage_and_skipped_offsets_survive_a_restore() {
     site.cluster.stop_all();
     succeeds(&mut program("verify", &data));
 
-    for (nodes, source) in [(3, &backup), (1, &data)] {
+    for (nodes, source, next) in [(3, &backup, RESTORED), (1, &data, skipped_to)] {
         let mut restored = Site::restored(nodes, source);
         restored.assert_holds(&content);
         // This partition ends with the skip.
@@ -253,6 +254,6 @@ fn accepted_damage_and_skipped_offsets_survive_a_restore() {
                 .as_u64()
                 .ok_or(polled.to_string())
         });
-        assert_eq!(offset, skipped_to);
+        assert_eq!(offset, next);
     }
 }

@@ -9,7 +9,7 @@ use super::compressed::COMPRESS;
 use super::compressed_folders::{SEGMENT, backed_up, compressing};
 use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, program, succeeds};
 use super::standby::{Follower, back_up, finish};
-use super::standby_alone::{plain_restore, standby_at};
+use super::standby_alone::standby_at;
 use super::standby_care::under;
 use super::tail::create_topic;
 use crate::support::dev_cluster::text;
@@ -125,7 +125,8 @@ fn the_last_release_refuses_a_compressed_backup_and_opens_what_is_restored_from_
     let data = standby.cluster.data(0);
     succeeds(&mut old(&program("verify", &data)));
     succeeds(&mut old(&finish(&standby, 0, &data, &name)));
-    for mut restored in [standby, plain_restore(&backup)] {
+    succeeds(target.restore(0, &backup).args(["--jumps", "0"]));
+    for mut restored in [standby, target] {
         restored.cluster.install(0, &old_program());
         restored.start();
         for offset in 0..4 {

@@ -167,5 +167,6 @@ fn a_final_generation_keeps_the_next_offset_of_an_empty_partition_and_behind_a_g
         expected.0 == 3 && expected.1.as_u64() > Some(2),
         "{expected:?}"
     );
-    assert_eq!(next_offsets(&mut Site::restored(3, &backup)), expected);
+    let mut restored = Site::restored_with(3, &backup, |it| _ = it.args(["--jumps", "0"]));
+    assert_eq!(next_offsets(&mut restored), expected);
 }

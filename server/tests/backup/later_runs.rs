@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::site::{
-    STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, messages, program,
-    succeeds,
+    RESTORED, STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, messages,
+    program, succeeds,
 };
 use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
@@ -82,7 +82,7 @@ fn a_second_run_follows_retention_purges_and_new_topics_with_old_ids() {
     restored.send((TOPICS[0], 1), 1, 10);
     let content = restored.content(0);
     assert_eq!(messages(&content, 0, 0)[0]["header"]["offset"], 12);
-    assert_eq!(messages(&content, 0, 1)[0]["header"]["offset"], 3);
+    assert_eq!(messages(&content, 0, 1)[0]["header"]["offset"], RESTORED);
     assert_eq!(messages(&content, 1, 0).len(), 7);
 
     for topic in TOPICS {
@@ -101,7 +101,7 @@ fn another_history_replaces_a_backup_only_on_request_and_shares_no_message_with_
     let backup = site.path("backup");
     site.send_to_all(3, 10);
     succeeds(&mut site.backup(&backup));
-    let mut fork = Site::restored(1, &backup);
+    let mut fork = Site::restored_with(1, &backup, |it| _ = it.args(["--jumps", "0"]));
     site.send_to_all(2, 20);
     succeeds(&mut site.backup(&backup));
     // The same partitions, with other messages at offsets 3 and 4.

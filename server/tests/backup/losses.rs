@@ -4,7 +4,9 @@ use std::fs;
 
 use super::bucket::place;
 use super::mock_s3::{Fault, MockS3};
-use super::site::{Site, TOPICS, assert_says, ends_with, files, flip, messages, program, succeeds};
+use super::site::{
+    RESTORED, Site, TOPICS, assert_says, ends_with, files, flip, messages, program, succeeds,
+};
 
 fn come_back_empty(site: &mut Site) {
     site.cluster.kill(&[0]);
@@ -122,10 +124,10 @@ fn the_rest_of_a_backup_is_restored_on_request_and_its_gaps_are_named() {
             let polled = messages(&content, topic, partition).iter();
             Vec::from_iter(polled.filter_map(|message| message["header"]["offset"].as_u64()))
         };
-        assert_eq!(offsets(0, 0), [2, 3, 4, 5, 6]);
-        assert_eq!(offsets(0, 1), [0, 1, 4, 5, 6]);
-        assert_eq!(offsets(1, 0), [0, 1, 2, 3, 6]);
-        assert_eq!(offsets(1, 1), [6]);
+        assert_eq!(offsets(0, 0), [2, 3, 4, 5, RESTORED]);
+        assert_eq!(offsets(0, 1), [0, 1, 4, 5, RESTORED]);
+        assert_eq!(offsets(1, 0), [0, 1, 2, 3, RESTORED]);
+        assert_eq!(offsets(1, 1), [RESTORED]);
         restored.assert_holds(&content);
     }
 }

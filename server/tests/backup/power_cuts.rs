@@ -87,7 +87,7 @@ fn unsynced_messages_are_dropped_on_request_and_their_offsets_are_skipped() {
         assert_eq!(restored["left_out"][0]["next_offset"], next);
         let told = succeeds(Site::new(1).restore(0, &data).arg(DROP));
         assert_says(&told, &format!("(0/1/0) continues at offset {next}"));
-        assert_says(&told, "the skipped offsets are not used again");
+        assert_says(&told, "running consumers skip none");
     }
 }
 

@@ -8,7 +8,7 @@ use iggy::prelude::{Consumer, ConsumerGroupClient, ConsumerOffsetClient};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use super::site::{Content, STREAM, Site, TOPICS, messages, program, succeeds};
+use super::site::{Content, RESTORED, STREAM, Site, TOPICS, messages, program, succeeds};
 use crate::support::deployment::LIMIT;
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::sdk::named;
@@ -125,7 +125,9 @@ fn assert_goes_on(site: &mut Site, before: &Content) -> Content {
             let [old, new] = [before, &after].map(|it| messages(it, topic, partition));
             assert!(new.starts_with(old), "old messages of {topic}/{partition}");
             let first_new = new.get(old.len()).ok_or(format!("{topic}/{partition}"))?;
-            assert_eq!(first_new["header"]["offset"], old.len());
+            let last = old.last().and_then(|it| it["header"]["offset"].as_u64());
+            let next = last.map_or(RESTORED, |last| RESTORED.max(last + 1));
+            assert_eq!(first_new["header"]["offset"], next);
         }
         Ok(after)
     })

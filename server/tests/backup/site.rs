@@ -20,6 +20,8 @@ pub(crate) const STREAM: &str = "shop";
 pub(crate) const TOPICS: [&str; 2] = ["persisted", "replicated"];
 /// The last one never gets a message.
 pub(crate) const PARTITIONS: u32 = 3;
+/// The offset of the first message after a restore.
+pub(crate) const RESTORED: u64 = 1 << 40;
 const NOT_ACCEPTED: u32 = 58;
 
 /// All that a node serves, by the path at which it does.

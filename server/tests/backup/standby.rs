@@ -82,9 +82,8 @@ fn image(site: &Site) -> BTreeMap<PathBuf, Vec<u8>> {
     let (compressed, mut found): (BTreeMap<_, _>, BTreeMap<_, _>) = found
         .into_iter()
         .partition(|(path, _)| path.extension().is_some_and(|it| it == "zst"));
-    if !compressed.is_empty() {
-        found.remove(Path::new("roster.level")).expect("a level");
-    }
+    let level = found.remove(Path::new("roster.level"));
+    assert!(level.is_some() || compressed.is_empty(), "no level");
     for (path, frames) in compressed {
         let plain = zstd::decode_all(&frames[..]).unwrap();
         let twin = found.insert(path.with_extension(""), plain);

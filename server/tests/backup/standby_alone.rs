@@ -175,11 +175,13 @@ fn a_second_finish_corrects_a_replica_id_after_a_start_has_failed() {
     Follower::start(&next, next.restore(1, &backup)).wait_to_have(&name);
     succeeds(&mut finish(&next, 1, &backup, &name));
     fs::rename(other, &data).unwrap();
+    let first_level = fs::read(data.join("roster.level")).unwrap();
     let fail_and_finish = |next: &mut Site| {
         next.cluster.start(0);
         assert_eq!(next.cluster.wait_exit(0).code(), Some(1));
         succeeds(&mut finish(next, 0, &backup, &name));
-        assert!(!data.join("roster.level").exists());
+        let level = fs::read(data.join("roster.level")).unwrap();
+        assert!(level == first_level, "the start has left its level record");
     };
     fail_and_finish(&mut next);
     // This start gets as far as its ports.

@@ -166,7 +166,7 @@ fn a_final_generation_serves_unfrozen_in_no_lower_view_until_a_later_one_overtak
     let mut single = Site::new(1);
     let told = succeeds(&mut finish(&single, 0, &backup, &last));
     assert_says(&told, "The generation is final");
-    assert!(!told.contains("restart every consumer"), "{told}");
+    assert_says(&told, "continue the offsets of the source");
     // The last partition is empty, and has had the election of the restart too.
     for partition in 0..3 {
         let file = format!("streams/0/topics/1/partitions/{partition}/superblock.a");
@@ -184,5 +184,5 @@ fn a_final_generation_serves_unfrozen_in_no_lower_view_until_a_later_one_overtak
     succeeds(&mut site.backup(&backup));
     let told = succeeds(&mut finish(&Site::new(1), 0, &backup, &last));
     assert_says(&told, "a later generation");
-    assert_says(&told, "restart every consumer");
+    assert_says(&told, "running consumers skip none");
 }

@@ -310,9 +310,11 @@ fn standbys_form_a_cluster(release: &str) {
     let mut site = with_standbys(release, 3);
     let backup = site.path("backup");
     let name = listed(&mut program("backup", &backup)).remove(0);
-    let told = succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    // The old release has finished node 1, without a jump.
+    let flags = ["--generation", &name, "--jumps", "0"];
+    let told = succeeds(site.restore(0, &backup).args(flags));
     assert_says(&told, "Copied in this run: 0 B");
-    succeeds(&mut site.restore(2, &backup));
+    succeeds(site.restore(2, &backup).args(["--jumps", "0"]));
     site.start();
     for node in site.cluster.all() {
         assert_content(&mut site.cluster, &TOPICS, node, 0);
@@ -356,7 +358,8 @@ pub(crate) fn a_standby_of_23503f6_is_whole_after_one_round(_: Variation) {
     drop(follower);
     std::fs::remove_dir_all(&backup).expect("a folder");
     succeeds(&mut program("verify", &site.cluster.data(0)));
-    succeeds(site.restore(0, &backup).args(["--generation", &name]));
+    let flags = ["--generation", &name, "--jumps", "0"];
+    succeeds(site.restore(0, &backup).args(flags));
     let origin = |node| std::fs::read(site.cluster.data(node).join("restore.origin"));
     assert_eq!(origin(0).expect("a file"), origin(1).expect("a file"));
 }

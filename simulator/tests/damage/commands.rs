@@ -7,6 +7,7 @@ use std::process::Command;
 use biplane_journal::{ReadBytes, open_snapshot};
 use biplane_metadata_plane::snapshot::decode_snapshot;
 use biplane_partition_plane::consumer_offsets::{FileValue, decode_file};
+use biplane_partition_plane::restore_jump;
 use biplane_simulator::play::Entries;
 use biplane_wire::{Batch, Verify};
 
@@ -60,6 +61,15 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
         return (verified == Some(0)).then(|| format!("verify finds nothing, but {refusal}"));
     }
     let found = read_restored(&directory.join("restored"));
+    let may_lack_messages = scene.folders.len() > 1 || scene.ending != Ending::Stop;
+    let has_jumped = |topic: &u32| {
+        let partition = format!("restored/streams/0/topics/{topic}/partitions/0");
+        let active = format!("{partition}/{:020}.log", restore_jump::UNIT);
+        directory.join(active).exists()
+    };
+    if may_lack_messages && !found.topics.keys().all(has_jumped) {
+        return Some("the restored folder gives out the offsets of lost messages".to_owned());
+    }
     let missing = scene.expected.missing_in(&found);
     let missing = missing.filter(|_| !hits_unrecorded_end(scene, case));
     let problem = scene.expected.surplus_in(&found).or(missing);

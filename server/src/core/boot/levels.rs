@@ -18,6 +18,9 @@ pub(crate) const RECORD_FILE: &str = FILE;
 /// The level that a folder with compressed segments needs.
 pub(crate) const COMPRESSION: u8 = Level::COMPRESSION.0;
 
+/// The level that a folder needs in which a restore has skipped offsets.
+pub(crate) const RESTORE_JUMPS: u8 = Level::RESTORE_JUMPS.0;
+
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
     let stored = LevelRecord::read(view).unwrap_or_default().level;
@@ -67,14 +70,14 @@ pub(super) fn record_new_folder(folder: &mut dyn Folder, nodes: u8) -> Result<()
     }
 }
 
-/// Returns the content of [`RECORD_FILE`] for a restored folder with compressed segments. It is the
+/// Returns the content of [`RECORD_FILE`] for a restored folder that needs `level`. It is the
 /// record with which a first start would begin, at a level that older builds refuse.
-pub(crate) fn record_of_compressed_restore(nodes: u8) -> String {
+pub(crate) fn record_of_restore(nodes: u8, level: u8) -> String {
     let mut record = match nodes {
         1 => LevelRecord::default(),
         _ => LevelRecord::of_new_folder(nodes),
     };
-    record.level = Level::COMPRESSION;
+    record.level = Level(level);
     record.encode()
 }
 

@@ -46,7 +46,7 @@ impl Compression {
     pub(super) fn open(node: &Node, record: &mut Record) -> Result<Self, RestoreError> {
         check_level(node, record)?;
         let is_wanted = node.config.added().partition.compress;
-        if !(is_wanted && allows_level(node)) {
+        if !(is_wanted && node.allows_level(levels::COMPRESSION)) {
             if is_wanted {
                 words::complain(format_args!(
                     "partition.compress needs feature level {}, and node.feature_level_max is \
@@ -138,14 +138,9 @@ impl PartitionRecord {
     }
 }
 
-fn allows_level(node: &Node) -> bool {
-    let level_max = node.config.added().node.feature_level_max;
-    level_max.is_none_or(|level| level >= levels::COMPRESSION)
-}
-
 /// Refuses a folder whose node could not keep to its `node.feature_level_max`.
 pub(super) fn check_level(node: &Node, record: &Record) -> Result<(), RestoreError> {
-    if !allows_level(node) && has_compressed_files(&node.data, record)? {
+    if !node.allows_level(levels::COMPRESSION) && has_compressed_files(&node.data, record)? {
         return Err(RestoreError::AboveLevel(node.data.clone()));
     }
     Ok(())

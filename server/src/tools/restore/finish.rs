@@ -22,14 +22,23 @@ use crate::tools::archive::Manifest;
 use crate::tools::files::FileError;
 use crate::tools::source::Source;
 
-/// Writes the remaining files, and returns what retention will delete after the boot. `contents`
-/// has the end offset and the consumer offsets of each partition, as just copied from `source`.
+/// What a finish has written.
+pub(super) struct Written {
+    /// What retention will delete after the boot.
+    pub(super) forecast: ExpiryForecast,
+    /// The offset that the next message of each partition gets.
+    pub(super) next_offsets: BTreeMap<GroupId, u64>,
+}
+
+/// Writes the remaining files. `contents` has the end offset and the consumer offsets of each
+/// partition, as just copied from `source`. Each partition then [jumps](super::jumps) that often.
 pub(super) fn finish(
     Standby { target, record, .. }: &Standby,
     node: &Node,
     source: &Source<'_>,
     mut contents: BTreeMap<GroupId, Contents>,
-) -> Result<ExpiryForecast, RestoreError> {
+    jumps: u8,
+) -> Result<Written, RestoreError> {
     let state = &source.metadata.state;
     let manifest = source.manifest();
     let name = manifest.map_or(source.title.clone(), |manifest| {
@@ -44,6 +53,7 @@ pub(super) fn finish(
     let view = View(manifest.map_or(0, Manifest::highest_view));
     let is_final = manifest.is_some_and(Manifest::is_final);
     let verified_at = manifest.map_or(source.metadata.created_at, |manifest| manifest.began_at);
+    let mut next_offsets = BTreeMap::new();
     for mut spec in source.specs() {
         let mut contents = contents.remove(&spec.group).unwrap_or_default();
         // Drops the offsets of consumer groups that are newer than the metadata snapshot. The next
@@ -56,8 +66,11 @@ pub(super) fn finish(
                 topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(id)))
             }
         });
-        // A partition that was never used needs no files, unless it must store a higher view than
-        // the one in which it was created.
+        // An empty partition jumps too, since it may have had messages after the backup.
+        (0..jumps).for_each(|_| contents.jump());
+        next_offsets.insert(spec.group, contents.end);
+        // A partition that begins at 0 needs no files, unless it must store a higher view than the
+        // one in which it was created.
         let keeps_view = is_final && view > spec.created_view;
         if contents.end == 0 && contents.offsets.is_empty() && !keeps_view {
             continue;
@@ -80,8 +93,13 @@ pub(super) fn finish(
     if let Some(record) = source.used_keys().encode() {
         target.write(UsedKeys::FILE, &record)?;
     }
-    if has_compressed_files(target.root(), record)? {
-        let level = levels::record_of_compressed_restore(node.identity.replica_count);
+    let level = if jumps > 0 {
+        Some(levels::RESTORE_JUMPS)
+    } else {
+        has_compressed_files(target.root(), record)?.then_some(levels::COMPRESSION)
+    };
+    if let Some(level) = level {
+        let level = levels::record_of_restore(node.identity.replica_count, level);
         target.write(levels::RECORD_FILE, level.as_bytes())?;
     }
     let origin = Origin {
@@ -92,7 +110,10 @@ pub(super) fn finish(
     target.sync()?;
     metadata.write(target, node.identity)?;
     target.finish()?;
-    Ok(forecast)
+    Ok(Written {
+        forecast,
+        next_offsets,
+    })
 }
 
 fn write_partition(

@@ -6,17 +6,17 @@ use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
 use super::compression::has_compressed_files;
-use super::expiry::ExpiryForecast;
+use super::finish::Written;
+use super::jumps::Jumps;
 use super::record::Record;
 use super::segmentation::SegmentRecord;
 use super::{Node, keys};
+use crate::core::boot::levels;
 use crate::tools::archive::generations::Generation;
 use crate::tools::files::FileError;
 use crate::tools::source::{Finding, Origin, Severity, Source};
 use crate::tools::words;
 
-const RESTART: &str = "Its offsets are given out again, so restart every consumer that has read \
-                       beyond it, before producers send.";
 const COMPRESSED: &str = "It has compressed segments, so releases before 0.7.0 refuse it.";
 
 pub(super) struct Report<'a> {
@@ -26,7 +26,8 @@ pub(super) struct Report<'a> {
     pub(super) copied_bytes: u64,
     /// The damage that the operator has accepted.
     pub(super) left_out: Vec<Finding>,
-    pub(super) forecast: ExpiryForecast,
+    pub(super) jumps: Jumps,
+    pub(super) written: Written,
 }
 
 impl Report<'_> {
@@ -36,7 +37,7 @@ impl Report<'_> {
         let is_compressed = has_compressed_files(&self.node.data, self.record)?;
         lines.extend(is_compressed.then(|| COMPRESSED.to_owned()));
         lines.extend(self.skipped_offsets());
-        lines.extend(self.forecast.lines());
+        lines.extend(self.written.forecast.lines());
         lines.extend(self.next_steps());
         self.node
             .format
@@ -59,7 +60,8 @@ impl Report<'_> {
             "source": self.source.title,
             "generation": manifest.map(|manifest| manifest.generation().to_string()),
             "began_at": manifest.map(|manifest| manifest.began_at),
-            "final": self.is_final(),
+            "final": self.source.is_final(),
+            "jumps": self.jumps.count,
             "later_generation": self.later().map(|(name, _)| name.to_string()),
             "data": self.node.data.to_string_lossy(),
             "cluster": self.node.cluster_name,
@@ -72,7 +74,7 @@ impl Report<'_> {
             "encrypted": is_encrypted,
             "compressed": is_compressed,
             "left_out": left_out,
-            "expired": self.forecast.to_json(),
+            "expired": self.written.forecast.to_json(),
         })
     }
 
@@ -117,7 +119,36 @@ impl Report<'_> {
     }
 
     fn next_offset(&self, group: GroupId) -> Option<u64> {
-        Some(self.record.partitions.get(&group.0)?.end)
+        self.written.next_offsets.get(&group).copied()
+    }
+
+    /// Says which offsets new messages get, and what that means for running consumers.
+    fn numbering(&self) -> String {
+        let Jumps { count, is_lossless } = self.jumps;
+        let again = format!(
+            "If an earlier restore from this source has taken messages, restore all nodes with a \
+             higher --jumps than it had, such as {}.",
+            count + 1
+        );
+        if count > 0 {
+            let lowest = self.written.next_offsets.values().min();
+            return format!(
+                "New messages begin at offset {} or above, so running consumers skip none. {again}",
+                lowest.unwrap_or(&0)
+            );
+        }
+        if is_lossless {
+            return format!("New messages continue the offsets of the source. {again}");
+        }
+        let cause = if self.node.allows_level(levels::RESTORE_JUMPS) {
+            "--jumps is 0".to_owned()
+        } else {
+            format!("node.feature_level_max is below {}", levels::RESTORE_JUMPS)
+        };
+        format!(
+            "The offsets of lost messages may be given out again, because {cause}. So restart \
+             every consumer that has read beyond the source, before producers send."
+        )
     }
 
     fn next_steps(&self) -> Vec<String> {
@@ -125,25 +156,21 @@ impl Report<'_> {
         if let Some((name, _)) = self.later() {
             lines.push(format!("The backup has a later generation, {name}."));
         }
-        lines.push(match self.source.manifest() {
-            Some(manifest) if self.is_final() => format!(
+        lines.extend(match self.source.manifest() {
+            Some(manifest) if self.source.is_final() => Some(format!(
                 "The generation is final: unless its freeze was undone, {} has all that the old \
                  cluster has acknowledged, and running clients carry on.",
                 manifest.generation()
-            ),
-            Some(manifest) => format!(
-                "The generation is not final: {} lacks what was acknowledged after {}. {RESTART}",
+            )),
+            Some(manifest) => Some(format!(
+                "The generation is not final: {} lacks what was acknowledged after {}.",
                 manifest.generation(),
                 words::time(manifest.began_at)
-            ),
-            None if self.skipped_offsets().is_empty() => {
-                format!("The copy lacks what its node had not received. {RESTART}")
-            }
-            None => "The copy lacks what its node had not received. Only the skipped offsets are \
-                     not used again, so restart every consumer that has read beyond the copy, \
-                     before producers send."
-                .to_owned(),
+            )),
+            None if self.jumps.is_lossless => None,
+            None => Some("The copy lacks what its node had not received.".to_owned()),
         });
+        lines.push(self.numbering());
         lines.push(match self.node.identity.replica_count {
             1 => "It is the data folder of a single node. Start it.".to_owned(),
             count => format!(
@@ -166,16 +193,7 @@ impl Report<'_> {
     fn later(&self) -> Option<&(Generation, Option<String>)> {
         match &self.source.origin {
             Origin::Backup { later, .. } => later.as_ref(),
-            Origin::Node(_) => None,
+            Origin::Node { .. } => None,
         }
-    }
-
-    fn is_final(&self) -> bool {
-        // Nothing changes during a freeze, so a later run that is not of the same freeze means that
-        // it was undone.
-        self.source.manifest().is_some_and(|manifest| {
-            let is_same_freeze = |(_, freeze): &(_, Option<String>)| *freeze == manifest.freeze;
-            manifest.is_final() && self.later().is_none_or(is_same_freeze)
-        })
     }
 }

@@ -117,7 +117,10 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     findings.extend(of_tail.map(|text| tail_finding(path, text, stopped_cleanly)));
     Ok(work(Source {
         title: format!("data folder of node {replica} of {replica_count}"),
-        origin: Origin::Node(path),
+        origin: Origin::Node {
+            path,
+            is_final: stopped_cleanly && replica_count == 1,
+        },
         metadata,
         findings,
         partitions: &Node {

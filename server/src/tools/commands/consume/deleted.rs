@@ -1,6 +1,7 @@
 //! Tells the user of offsets that were deleted before `consume` could read them. A node answers a
 //! read of those with the oldest message that is left, and without an error.
 
+use biplane_partition_plane::restore_jump::last_target;
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::response::ConsumerOffset;
 use biplane_wire::{ClientCode, Codec as _, Consumer, OptionalPartition};
@@ -37,7 +38,9 @@ impl Expected {
             && *next < reached
         {
             // Offsets that are missing behind the oldest message are a gap, and were not deleted.
-            let deleted = *next..span::oldest_offset(session, partition)?.min(reached);
+            // Nor were those that a restore has skipped.
+            let oldest = span::oldest_offset(session, partition)?.min(reached);
+            let deleted = (*next).max(last_target(oldest))..oldest;
             if !deleted.is_empty() {
                 words::complain(format_args!(
                     "passed over {} in partition {partition}: retention or a purge has deleted {}",

@@ -159,7 +159,7 @@ impl Source for BackupSource {
             let (id, incarnation) = (it.id, it.incarnation());
             (
                 Partition { id, incarnation },
-                part(id).map_or(0, |part| part.end),
+                part(id).map_or(0, Part::messages_end),
             )
         });
         let parts = topic.partitions.iter().filter_map(|it| part(it.id));
@@ -222,17 +222,15 @@ impl Source for BackupSource {
         };
         let total = starts
             .iter()
-            .map(offsets)
-            .map(|it| it.end.saturating_sub(it.start));
+            .filter_map(|&(partition, from)| Some(self.part(partition.id)?.1.messages_from(from)));
         let progress = Progress::start_quietly("checking", total.sum(), words::messages);
         let check = |share: usize| {
             for start in starts.iter().skip(share).step_by(READERS) {
                 let mut rest = offsets(start);
                 while !rest.is_empty() {
                     let page = self.page(start.0.id, rest.start, Amount::Bytes(usize::MAX))?;
-                    let next = page.first().map_or(rest.end, |_| page.next);
-                    progress.add(next - rest.start);
-                    rest.start = next;
+                    progress.add(page.records().count() as u64);
+                    rest.start = page.first().map_or(rest.end, |_| page.next);
                 }
             }
             Ok(())
@@ -250,7 +248,7 @@ impl Source for BackupSource {
 impl Reader for &BackupSource {
     fn bounds(&mut self, partition: Partition) -> Result<Bounds> {
         let part = self.part(partition.id);
-        let (oldest, end) = part.map_or((0, 0), |(_, part)| (part.first, part.end));
+        let (oldest, end) = part.map_or((0, 0), |(_, part)| (part.first, part.messages_end()));
         Ok(Bounds { oldest, end })
     }
 

@@ -170,7 +170,7 @@ impl PartitionCopy {
             let lost = words::offsets(&(next..source.oldest));
             let finding = format!(
                 "partition {id} of the source no longer has {lost}, which the copy has not read. \
-                 Retention has deleted them, or they were skipped in a crash"
+                 Retention has deleted them, or they were skipped in a crash or a restore"
             );
             if !cx.accepts_missing {
                 return Err(Failure::Mismatch(format!(

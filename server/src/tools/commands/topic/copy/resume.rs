@@ -11,6 +11,8 @@
 //! - The target has skipped offsets after a crash, and the batch has landed behind that gap.
 //! - The batch follows a gap at the source, and a second run has just stored the older checkpoint.
 
+use biplane_partition_plane::restore_jump::last_target;
+
 use super::checkpoint::{Checkpoint, Cursor};
 use super::client::{Client, OffsetKey};
 use super::failure::{Failure, Result};
@@ -83,8 +85,9 @@ impl Pair<'_, '_> {
         // Read last, so that it covers all that a second run has copied.
         let source = self.reader.bounds(self.source)?;
         let next = match (stored, last) {
-            // A purge may have kept the numbering, so the end does not count the messages since.
-            (None, None) if end == 0 || self.target.was_purged() => source.oldest,
+            // The partition has had no message since it was created, restored or purged. A purge
+            // may have kept the numbering, so the end does not count the messages since.
+            (None, None) if end == last_target(end) || self.target.was_purged() => source.oldest,
             (None, _) => {
                 return Err(self.mismatch(
                     "has had messages, but has no checkpoint of a copy from this source. Either \
@@ -217,6 +220,9 @@ impl Pair<'_, '_> {
         known: &Knowledge<'_>,
     ) -> Result<u64> {
         let is_own = |earlier: &Cursor| Checkpoint::of(*earlier) == checkpoint;
+        // The target was restored before it had got its first batch.
+        let is_restored = end == last_target(end) && checkpoint.was_stored_at(0);
+        let end = if is_restored { 0 } else { end };
         match (checkpoint.next_at(end), known.earlier.filter(is_own)) {
             (Some(next), _) if end <= 1 || checkpoint.was_stored_at(end) => Ok(next),
             (_, Some(earlier)) => Ok(earlier.next),
