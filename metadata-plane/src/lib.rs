@@ -171,6 +171,8 @@ pub use plane::{
     OpenError, RECOVERY_MARK, RESTORED_MARK, RecordedLogin, RootUser, Start, Status, Tick, Timers,
     TokenMark, find_damage,
 };
+#[doc(hidden)]
+pub use state::logouts::HttpLogout;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -13,6 +13,7 @@ mod group_ops;
 pub mod groups;
 pub(crate) mod ids;
 pub use group_ops::PendingRevocation;
+pub(crate) mod logouts;
 pub mod permissions;
 mod purge_ops;
 pub mod reads;

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! The file is the one of chapter 09. A boot is refused by the first problem; `biplane config
-//! check` shows all of them. It also fails for a near miss of a security key, of which a boot only
-//! warns.
+//! check` shows all of them. A node also refuses unsafe settings, which other commands can still
+//! read: see [`Config::check_security`].
 
 mod added;
 mod advertised;
@@ -20,6 +20,7 @@ mod encryption;
 mod env_file;
 mod environment;
 mod example;
+mod exposure;
 mod foreign;
 mod front;
 mod ineffective;
@@ -30,6 +31,8 @@ pub(crate) mod log_filter;
 mod near_miss;
 mod problem;
 mod quic_address;
+pub(crate) mod refusal;
+mod relative_files;
 mod replica_address;
 mod resources;
 mod safety;
@@ -52,11 +55,14 @@ use toml::{Table, Value};
 use zeroize::{Zeroize as _, Zeroizing};
 
 pub(crate) use added::QuicCertificate;
+pub(crate) use advertised::{is_host_name, is_loopback};
 pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
+pub(crate) use exposure::WAIVER_VARIABLE;
 pub(crate) use front::Front;
 pub(crate) use key_variables::KeyVariables;
 pub use problem::{Place, Problem};
+pub(crate) use relative_files::CONFIG_DIR;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
@@ -92,6 +98,17 @@ pub enum ConfigError {
         path: PathBuf,
         /// Where and why.
         source: dotenvy::Error,
+    },
+    /// A file that was found by searching belongs to somebody else, who could choose root's login.
+    #[error(
+        "{} was found by searching, and belongs to user {owner}, who is neither this user nor root",
+        path.display()
+    )]
+    Foreign {
+        /// The file.
+        path: PathBuf,
+        /// Its owner's user id.
+        owner: u32,
     },
     /// A rule is broken.
     #[error("configuration{}: {problem}", match path {
@@ -139,7 +156,7 @@ impl Config {
     /// [`ConfigError`] with the first rule that fails.
     pub fn load(path: &Path, variables: &Variables) -> Result<Self, ConfigError> {
         let text = read_file(path)?;
-        Self::check(&text, variables).into_config(Some(path))
+        Self::check_file(Some(path), &text, variables).into_config(Some(path))
     }
 
     /// Reads and validates the file that `variables` name, or else the default file. Only the
@@ -148,7 +165,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.
     pub fn find(variables: &Variables) -> Result<Self, ConfigError> {
-        if let Some(path) = variables.config_file() {
+        if let Some(path) = variables.config_file(None)? {
             return Self::load(&path, variables);
         }
         let mut config = Self::check("", variables).into_config(None)?;
@@ -165,9 +182,9 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<Self, ConfigError> {
-        let file = file.map(Path::to_owned).or(variables.config_file());
+        let file = variables.config_file(file)?;
         let text = file.as_deref().map(read_file).transpose()?;
-        let mut checked = Self::check(&text.unwrap_or_default(), variables);
+        let mut checked = Self::check_file(file.as_deref(), &text.unwrap_or_default(), variables);
         if checked.config.is_some() {
             checked.problems.retain(|problem| is_read(&problem.key));
         }
@@ -180,7 +197,7 @@ impl Config {
         file: Option<&Path>,
         variables: &Variables,
     ) -> Result<bool, ConfigError> {
-        let file = file.map(Path::to_owned).or(variables.config_file());
+        let file = variables.config_file(file)?;
         let text = file.as_deref().map(read_file).transpose()?;
         let mut problems = Problems::default();
         let mut table = layers::read(&text.unwrap_or_default(), &mut problems);
@@ -200,26 +217,20 @@ impl Config {
 
     /// Finds every problem of a file's text with `variables` laid over it.
     pub fn check(text: &str, variables: &Variables) -> Checked {
-        let (mut checked, near_misses) = Self::inspect(text, variables);
-        if let Some(config) = &mut checked.config {
-            let warnings = near_misses.iter().map(ineffective::warning);
-            config.warnings.extend(warnings);
-        }
-        checked
+        Self::check_file(None, text, variables)
     }
 
-    /// Like [`Self::check`], but returns the near misses of security keys apart from the warnings.
-    pub(crate) fn inspect(text: &str, variables: &Variables) -> (Checked, Vec<Problem>) {
+    /// Like [`Self::check`], for the text of `file`.
+    pub(crate) fn check_file(file: Option<&Path>, text: &str, variables: &Variables) -> Checked {
         let mut problems = Problems::default();
-        let mut warnings = variables.warnings().to_vec();
+        let mut warnings = variables.warnings();
         warnings.extend(secrets::invisible(variables.of_iggy()));
         let mut table = layers::read(text, &mut problems);
         if !problems.found.is_empty() {
-            let checked = Checked {
+            return Checked {
                 config: None,
                 problems: problems.found,
             };
-            return (checked, Vec::new());
         }
         environment::overlay(&mut table, variables, &mut problems, &mut warnings);
         structure::check(&mut table, &mut problems, &mut warnings);
@@ -229,7 +240,10 @@ impl Config {
                 layers::remove(&mut table, array);
             }
         }
-        warnings.extend(ineffective::switched_off(&table));
+        ineffective::check_switches(&table, &mut problems, &mut warnings);
+        if let Some(file) = file {
+            relative_files::resolve(&mut table, file);
+        }
         container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
@@ -248,6 +262,7 @@ impl Config {
                 front::validate(&config, &mut problems, &mut warnings);
                 warnings.extend(quic_address::missing_ports(&config));
                 config.warnings = warnings;
+                config.sources = refusal::Sources::new(file, &problems);
                 Some(config)
             }
             Err(error) => {
@@ -255,11 +270,10 @@ impl Config {
                 None
             }
         };
-        let checked = Checked {
+        Checked {
             config,
             problems: problems.found,
-        };
-        (checked, problems.near_misses)
+        }
     }
 
     /// Wipes the secrets. Nothing asks for them once the keys are derived.

@@ -100,8 +100,8 @@ pub(crate) use self::clients::{
 use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::{Backlog, DiskFailures};
 pub use self::io::{
-    Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
-    HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
+    Account, Bearer, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported,
+    Halt, HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
 };
 pub use self::monitor::Health;
 use self::monitor::{Monitor, Planes};

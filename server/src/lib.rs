@@ -45,7 +45,7 @@ pub use tools::{
     verify,
 };
 #[doc(hidden)]
-pub use tools::{commands, config_path, deadline, freeze, help, may_stop, steer};
+pub use tools::{commands, config_path, deadline, freeze, help, init, may_stop, steer};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use biplane_server::cli::Cli;
 use biplane_server::{
     backup, bench, commands, config_command, config_path, deadline, dev, evict, exit_code, freeze,
-    help, inspect, may_stop, recover, restore, serve, status, steer, verify,
+    help, init, inspect, may_stop, recover, restore, serve, status, steer, verify,
 };
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches};
 
@@ -41,6 +41,7 @@ fn run() -> ExitCode {
         "inspect" => inspect::run(&arguments(matches)),
         "status" => status::run_matches(matches),
         help::COMPLETIONS => help::print_completions(matches, command_line()),
+        init::NAME => init::run(matches),
         recover::NAME => recover::run(matches),
         backup::NAME => backup::run(matches),
         restore::NAME => restore::run(matches),
@@ -63,6 +64,7 @@ fn command_line() -> Command {
         .subcommands(commands::all())
         .subcommand(help::completions())
         .subcommands([
+            init::command(),
             recover::command(),
             backup::command(),
             restore::command(),

@@ -22,6 +22,8 @@ mod files;
 pub mod freeze;
 #[doc(hidden)]
 pub mod help;
+#[doc(hidden)]
+pub mod init;
 pub mod inspect;
 #[doc(hidden)]
 pub mod may_stop;

@@ -145,11 +145,37 @@ impl MetadataPlane {
         }
     }
 
+    /// Returns the op at which a user's password last changed, or 0 if no change is recorded.
+    #[doc(hidden)]
+    pub fn password_op(&self, user_id: u32) -> u64 {
+        self.state().access.password_op(user_id).unwrap_or(0)
+    }
+
+    /// Whether a user who has been deleted is known to have had this id.
+    #[doc(hidden)]
+    pub fn is_user_id_reused(&self, user_id: u32) -> bool {
+        self.state().access.was_deleted(user_id)
+    }
+
+    /// Whether a login of the HTTP API is known to have logged out.
+    #[doc(hidden)]
+    pub fn has_logged_out(&self, user_id: u32, login: u64) -> bool {
+        let logouts = self.state().access.logouts(user_id);
+        logouts.is_some_and(|it| it.contains(login))
+    }
+
+    /// Whether the logout of a token that expires at this second may have been forgotten.
+    #[doc(hidden)]
+    pub fn may_have_logged_out(&self, user_id: u32, expires: u64) -> bool {
+        let logouts = self.state().access.logouts(user_id);
+        logouts.is_some_and(|it| it.may_have_dropped(expires))
+    }
+
     /// Whether a change of root's password is recorded. Only replicas of this release or a later
     /// one record it.
     #[doc(hidden)]
     pub fn has_root_password_changed(&self) -> bool {
-        self.state().access.root_password_op().is_some()
+        self.state().access.password_op(ROOT_USER_ID).is_some()
     }
 
     /// Whether root is inactive, and has been so since before its password last changed.
@@ -158,7 +184,7 @@ impl MetadataPlane {
         let (records, users) = (&self.state().access, self.state().users().by_id());
         let root = users.get(&ROOT_USER_ID);
         root.is_some_and(|root| root.status == UserStatus::Inactive)
-            && records.ended_before(ROOT_USER_ID) <= records.root_password_op().unwrap_or(0)
+            && records.ended_before(ROOT_USER_ID) <= records.password_op(ROOT_USER_ID).unwrap_or(0)
     }
 
     /// Proposes the next op towards ending the sessions and tokens of an inactive root, and

@@ -122,19 +122,20 @@ impl RemovedTokens {
 }
 
 impl MetadataPlane {
-    fn stored_token_name(&self, owner: u32, token_ref: TokenMark) -> Option<&str> {
+    fn stored_token(&self, owner: u32, token_ref: TokenMark) -> Option<(&str, &Token)> {
         let mut tokens = self.state().users().tokens_of(owner);
-        let found = tokens.find(|(_, token)| {
+        tokens.find(|(_, token)| {
             token.expiry == token_ref.expiry && TokenMark::of(token) == token_ref
-        });
-        found.map(|(name, _)| name)
+        })
     }
 
     /// Returns the name of a token that exists, or whose removal is remembered.
     #[doc(hidden)]
     pub fn token_name(&self, owner: u32, token_ref: TokenMark) -> Option<&str> {
         let removed = || Some(self.removed_tokens.by_id.get(&token_ref.id)?.name.as_str());
-        self.stored_token_name(owner, token_ref).or_else(removed)
+        self.stored_token(owner, token_ref)
+            .map(|(name, _)| name)
+            .or_else(removed)
     }
 
     /// Returns the owner of the token with this hash and a reference to it, if it exists or its
@@ -161,13 +162,31 @@ impl MetadataPlane {
         token_ref: TokenMark,
         is_own: impl Fn(ClientId) -> bool,
     ) -> bool {
-        if self.stored_token_name(owner, token_ref).is_some() {
+        if self.stored_token(owner, token_ref).is_some() {
             return false;
         }
         let Some(removal) = self.removed_tokens.by_id.get(&token_ref.id) else {
             return token_ref.expiry.is_none_or(|end| self.wall_micros < end);
         };
         removal.deleter.is_some() && !self.is_in_grace(token_ref, is_own)
+    }
+
+    /// Whether a credential that was made from this token is still valid. Unlike a session, it ends
+    /// at the token's expiry. `is_own` recognises the client id of its own session.
+    #[doc(hidden)]
+    pub fn is_token_valid(
+        &self,
+        owner: u32,
+        token_ref: TokenMark,
+        is_own: impl Fn(ClientId) -> bool,
+    ) -> bool {
+        match self.stored_token(owner, token_ref) {
+            Some((_, token)) => !self.is_expired(token),
+            None => {
+                token_ref.expiry.is_none_or(|end| self.wall_micros < end)
+                    && self.is_in_grace(token_ref, is_own)
+            }
+        }
     }
 
     /// Whether the session that `is_own` recognises has just deleted this token itself.

@@ -1,6 +1,7 @@
 //! Records which sessions have lost their access, and with which credential each session of client
 //! protocol 0.12 has logged in. Such a session outlives its connections, so only the replicated
-//! state can end it reliably (protocol specification, chapter 05, section 7.4).
+//! state can end it reliably (protocol specification, chapter 05, section 7.4). Further
+//! records end the tokens of the HTTP API: changes of passwords, logouts and deletions of users.
 //!
 //! Older releases and Apache Iggy do not keep these records. So the records never change the result
 //! of an op: they only tell a node which sessions to refuse, and to log out with ordinary ops.
@@ -8,12 +9,15 @@
 //! A snapshot stores them as the access tokens of an owner that does not exist. Every release loads
 //! such tokens, and never uses them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_wire::request::{ChangePassword, DeletePersonalAccessTokenPrepared, UpdateUser};
+use biplane_wire::request::{
+    ChangePassword, DeletePersonalAccessTokenPrepared, UpdateUser, UserRequest,
+};
 use biplane_wire::{ClientId, Codec as _, Operation, PrepareHeader};
 
 use super::MetadataState;
+use super::logouts::{HttpLogout, Logouts};
 use super::users::{ROOT_USER_ID, Token, UserStatus};
 use crate::TokenMark;
 use crate::options::ACCESS_GENERATION_KEY;
@@ -76,7 +80,10 @@ pub(crate) enum AccessChange {
     TokenDeleted(TokenMark),
     /// All sessions of this user end.
     SessionsEnded(u32),
-    RootPasswordChanged,
+    PasswordChanged(u32),
+    UserDeleted(u32),
+    /// The user, the logout, and the time in seconds.
+    LoggedOut(u32, HttpLogout, u64),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,8 +91,12 @@ pub(crate) struct AccessRecords {
     logins: BTreeMap<ClientId, Login>,
     /// By user: the op before which all of that user's sessions have ended.
     ended_before: BTreeMap<u32, u64>,
-    /// The op of the last change of root's password.
-    root_password_op: Option<u64>,
+    /// By user: the op of the last change of the password.
+    password_ops: BTreeMap<u32, u64>,
+    /// The ids that a deleted user has had.
+    deleted_users: BTreeSet<u32>,
+    /// By user.
+    logouts: BTreeMap<u32, Logouts>,
 }
 
 impl AccessRecords {
@@ -98,8 +109,16 @@ impl AccessRecords {
         self.ended_before.get(&user_id).copied().unwrap_or(0)
     }
 
-    pub(crate) fn root_password_op(&self) -> Option<u64> {
-        self.root_password_op
+    pub(crate) fn password_op(&self, user_id: u32) -> Option<u64> {
+        self.password_ops.get(&user_id).copied()
+    }
+
+    pub(crate) fn was_deleted(&self, user_id: u32) -> bool {
+        self.deleted_users.contains(&user_id)
+    }
+
+    pub(crate) fn logouts(&self, user_id: u32) -> Option<&Logouts> {
+        self.logouts.get(&user_id)
     }
 
     pub(crate) fn apply(&mut self, change: AccessChange, op: u64) {
@@ -112,7 +131,16 @@ impl AccessRecords {
                 }
             }
             AccessChange::SessionsEnded(user_id) => _ = self.ended_before.insert(user_id, op),
-            AccessChange::RootPasswordChanged => self.root_password_op = Some(op),
+            AccessChange::PasswordChanged(user_id) => _ = self.password_ops.insert(user_id, op),
+            AccessChange::UserDeleted(user_id) => {
+                self.deleted_users.insert(user_id);
+                self.password_ops.remove(&user_id);
+                self.logouts.remove(&user_id);
+            }
+            AccessChange::LoggedOut(user_id, logout, now) => {
+                self.logouts.retain(|_, logouts| logouts.expire(now));
+                self.logouts.entry(user_id).or_default().insert(logout);
+            }
         }
     }
 
@@ -136,9 +164,29 @@ impl AccessRecords {
         });
         let ended = self.ended_before.iter();
         let ended = ended.map(|(user_id, op)| (format!("ended {user_id}"), op.to_string()));
-        let root = self.root_password_op;
-        let root = root.map(|op| (format!("password {ROOT_USER_ID}"), op.to_string()));
-        logins.chain(ended).chain(root).collect()
+        let passwords = self.password_ops.iter().map(|(user_id, op)| {
+            // 0.7.0 takes every record named "password" for root's.
+            let kind = if *user_id == ROOT_USER_ID {
+                "password"
+            } else {
+                "user-password"
+            };
+            (format!("{kind} {user_id}"), op.to_string())
+        });
+        let deleted = self.deleted_users.iter();
+        let deleted = deleted.map(|user_id| (format!("deleted {user_id}"), "0".to_owned()));
+        let logouts = self.logouts.iter().map(|(user_id, logouts)| {
+            let mut value = logouts.dropped_until.to_string();
+            value.extend(
+                logouts
+                    .until
+                    .iter()
+                    .map(|(login, until)| format!(" {login}:{until}")),
+            );
+            (format!("logouts {user_id}"), value)
+        });
+        let records = logins.chain(ended).chain(passwords);
+        records.chain(deleted).chain(logouts).collect()
     }
 
     /// Adds one result of [`Self::encode`]. Returns `None` for a record that it does not know.
@@ -161,7 +209,25 @@ impl AccessRecords {
                 AccessChange::Session(ClientId(client.parse().ok()?), Some(login))
             }
             ("ended", user_id) => AccessChange::SessionsEnded(user_id.parse().ok()?),
-            ("password", _) => AccessChange::RootPasswordChanged,
+            ("password" | "user-password", user_id) => {
+                AccessChange::PasswordChanged(user_id.parse().ok()?)
+            }
+            // Applying the deletion would drop the records of the id's present user.
+            ("deleted", user_id) => {
+                self.deleted_users.insert(user_id.parse().ok()?);
+                return Some(());
+            }
+            ("logouts", user_id) => {
+                let logouts = self.logouts.entry(user_id.parse().ok()?).or_default();
+                logouts.dropped_until = op.try_into().ok()?;
+                for entry in value.split(' ').skip(1) {
+                    let (login, until) = entry.split_once(':')?;
+                    logouts
+                        .until
+                        .insert(login.parse().ok()?, until.parse().ok()?);
+                }
+                return Some(());
+            }
             _ => return None,
         };
         self.apply(change, op);
@@ -178,6 +244,10 @@ impl MetadataState {
     ) -> Option<AccessChange> {
         match header.operation() {
             Operation::Register => {
+                if let Some(logout) = HttpLogout::of_client(header.client()) {
+                    let now = header.timestamp() / 1_000_000;
+                    return Some(AccessChange::LoggedOut(header.user_id(), logout, now));
+                }
                 let login = self.login_of(header, LoginTag::of_body(body));
                 Some(AccessChange::Session(header.client(), login))
             }
@@ -199,10 +269,12 @@ impl MetadataState {
                 ends_sessions.then_some(AccessChange::SessionsEnded(user.id))
             }
             Operation::ChangePassword => {
-                let user_id = self
-                    .users
-                    .user_id(&ChangePassword::decode(body).ok()?.user)?;
-                (user_id == ROOT_USER_ID).then_some(AccessChange::RootPasswordChanged)
+                let user = ChangePassword::decode(body).ok()?.user;
+                self.users.user_id(&user).map(AccessChange::PasswordChanged)
+            }
+            Operation::DeleteUser => {
+                let user = UserRequest::decode(body).ok()?.user;
+                self.users.user_id(&user).map(AccessChange::UserDeleted)
             }
             _ => None,
         }

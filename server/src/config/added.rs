@@ -57,6 +57,7 @@ pub(crate) struct Encryption {
 
 #[derive(Deserialize)]
 pub(crate) struct Node {
+    pub(crate) insecure_network: bool,
     pub(crate) memory_budget: Option<ConfigSize>,
     pub(crate) connections_max: usize,
     pub(crate) login_timeout: ConfigDuration,

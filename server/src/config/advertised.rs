@@ -25,7 +25,7 @@ pub(super) fn is_valid(address: &str) -> bool {
 }
 
 /// True for a name that can be looked up and stand in a certificate.
-pub(super) fn is_host_name(text: &str) -> bool {
+pub(crate) fn is_host_name(text: &str) -> bool {
     let last = text.rsplit('.').next().unwrap_or(text);
     is_valid(text) && literal(text).is_none() && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -38,6 +38,14 @@ pub(super) fn literal(address: &str) -> Option<IpAddr> {
     match inner {
         Some(inner) => inner.parse().ok().filter(IpAddr::is_ipv6),
         None => address.parse().ok(),
+    }
+}
+
+/// Whether a host, as written, is this machine. No name is looked up.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    match literal(host) {
+        Some(ip) => ip.to_canonical().is_loopback(),
+        None => host.eq_ignore_ascii_case("localhost"),
     }
 }
 

@@ -110,11 +110,11 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] with the first rule that fails.
     pub fn for_node(file: Option<&Path>, variables: &mut Variables) -> Result<Self, ConfigError> {
-        let Some(file) = file.map(Path::to_owned).or(variables.config_file()) else {
+        let Some(file) = variables.config_file(file)? else {
             return Self::find(variables);
         };
         let text = read_file(&file)?;
-        let config = Self::check(&text, variables).into_config(Some(&file))?;
+        let config = Self::check_file(Some(&file), &text, variables).into_config(Some(&file))?;
         variables.add_encryption_keys(&text);
         Ok(config)
     }
@@ -129,7 +129,7 @@ impl Config {
         // A missing key counts as a problem of `encryption.enabled`.
         let is_read = |key: &str| [KEY, PREVIOUS, RETIRED].contains(&key);
         let config = Self::for_keys(is_read, file, variables)?;
-        if let Some(file) = file.map(Path::to_owned).or(variables.config_file()) {
+        if let Some(file) = variables.config_file(file)? {
             variables.add_encryption_keys(&read_file(&file)?);
         }
         Ok(variables.get(VARIABLE).is_some().then_some(config))
@@ -170,6 +170,7 @@ mod tests {
             assert_eq!(problems(false, &wrong), []);
         }
         let off = Config::parse(&format!("[encryption]\nkey = {key:?}\n")).unwrap();
-        assert!(matches!(&off.warnings[..], [it] if it.contains("stored unencrypted")));
+        let refusal = off.check_security().unwrap_err().to_string();
+        assert!(refusal.contains("stored unencrypted") && !refusal.contains(&key));
     }
 }

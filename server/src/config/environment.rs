@@ -125,7 +125,7 @@ fn add_near_miss(name: &str, key: &str, problems: &mut Problems) {
         "no key of the configuration has this name; did you mean IGGY_{}?",
         variable_of(key)
     );
-    problems.add_near_miss(name, rule);
+    problems.add_near_miss(name, key, &rule);
 }
 
 fn replace_arrays(table: &mut Table, entries: BTreeMap<String, Value>, problems: &mut Problems) {

@@ -1,15 +1,15 @@
-//! Warnings about security settings that protect nothing: near misses of a key, and certificates or
-//! secrets whose switch is off. The node starts with them, so that a lost node can be replaced with
-//! the file that the others run with.
+//! Security settings that protect nothing: near misses of a key, and certificates or secrets whose
+//! switch is off. A node refuses them, unless the switch is stated to be off, which is a warning.
 
-use std::fmt::Display;
 use std::path::Path;
 
 use toml::{Table, Value};
 
+use super::foreign::variable_of;
+use super::problem::Problems;
 use super::{Config, layers};
 
-/// Begins each such warning. [`Config`] is released with one list of warnings, and cannot grow.
+/// Begins each such warning.
 const PREFIX: &str = "a security setting has no effect: ";
 /// Apache Iggy's own configuration names these files while TLS is off.
 const SAMPLE_FILES: [&str; 2] = ["iggy_cert.pem", "iggy_key.pem"];
@@ -64,32 +64,58 @@ const SWITCHES: [Switch; 7] = [
     },
 ];
 
-pub(super) fn warning(text: impl Display) -> String {
-    format!("{PREFIX}{text}")
+/// Returns a sentence to append for a key that the nodes of a cluster cannot change one by one.
+pub(super) fn caution(key: &str) -> &'static str {
+    if key.starts_with("encryption.") {
+        ". An existing cluster cannot turn on encryption at one node (docs/security.md)"
+    } else if key.starts_with("cluster.") {
+        ". An existing cluster cannot turn on cluster.auth or cluster.tls at one node (docs/tls.md)"
+    } else {
+        ""
+    }
 }
 
-/// Returns a warning for each switch that is off although its settings are given. `table` has the
-/// file and the variables, and no defaults yet.
-pub(super) fn switched_off(table: &Table) -> Vec<String> {
-    SWITCHES.iter().filter_map(|it| it.check(table)).collect()
+/// Reports each switch that is off although its settings are given. `table` has the file and the
+/// variables, and no defaults yet.
+pub(super) fn check_switches(table: &Table, problems: &mut Problems, warnings: &mut Vec<String>) {
+    for switch in &SWITCHES {
+        let Some(setting) = switch.unused_setting(table) else {
+            continue;
+        };
+        let setting = format!("{}.{setting}", switch.table);
+        let flag = format!("{}.{}", switch.table, switch.flag);
+        let (needed, off, consequence) = (switch.needed, !switch.needed, switch.consequence);
+        if layers::get(table, &flag).is_some() {
+            warnings.push(format!(
+                "{PREFIX}{setting} is set, but {flag} is not {needed}: {consequence}"
+            ));
+            continue;
+        }
+        let rule = format!(
+            "has no effect without {flag} = {needed}, so {consequence}. To go on like that, write \
+             `{} = {off}` in [{}], or set IGGY_{}={off}{}",
+            switch.flag,
+            switch.table,
+            variable_of(&flag),
+            caution(&flag)
+        );
+        problems.add_ineffective(&setting, rule, vec![flag]);
+    }
 }
 
 impl Switch {
-    fn check(&self, table: &Table) -> Option<String> {
+    fn unused_setting(&self, table: &Table) -> Option<&'static str> {
         let value_of = |name: &str| layers::get(table, &format!("{}.{name}", self.table));
         let flag = value_of(self.flag).and_then(Value::as_bool);
         if flag == Some(self.needed) || !self.is_in_use(table) {
             return None;
         }
         let is_sample = |text: &str| SAMPLE_FILES.iter().any(|it| Path::new(text).ends_with(it));
-        let setting = self.settings.iter().find(|name| match value_of(name) {
+        let is_set = |name: &&str| match value_of(name) {
             Some(Value::String(text)) => !(text.is_empty() || flag.is_some() && is_sample(text)),
             value => value == Some(&Value::Boolean(true)),
-        })?;
-        Some(warning(format_args!(
-            "{0}.{setting} is set, but {0}.{1} is not {2}: {3}",
-            self.table, self.flag, self.needed, self.consequence
-        )))
+        };
+        self.settings.iter().copied().find(is_set)
     }
 
     /// Whether the listener or the cluster that this switch protects is on.

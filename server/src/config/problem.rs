@@ -5,6 +5,9 @@ use std::fmt;
 
 use ureq::http::Uri;
 
+use super::ineffective;
+use super::refusal::Refusal;
+
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
@@ -58,8 +61,8 @@ impl fmt::Display for Problem {
 pub(super) struct Problems {
     /// The problems found so far.
     pub(super) found: Vec<Problem>,
-    /// Unknown settings that were probably meant as security keys, and that do not prevent a boot.
-    pub(super) near_misses: Vec<Problem>,
+    /// Security settings that protect nothing.
+    pub(super) ineffective: Vec<Refusal>,
     /// Where each value of the file and the environment was set, by its path with indices.
     pub(super) places: BTreeMap<String, Place>,
     /// The values of known keys as text, without those that may be secrets.
@@ -77,13 +80,24 @@ impl Problems {
         });
     }
 
-    /// Records that the unknown setting `key` was probably meant as a security key.
-    pub(super) fn add_near_miss(&mut self, key: &str, rule: String) {
-        self.near_misses.push(Problem {
+    /// Records that the unknown setting `key` was probably meant as the security key `intended`.
+    pub(super) fn add_near_miss(&mut self, key: &str, intended: &str, rule: &str) {
+        let caution = ineffective::caution(intended);
+        let rule = format!("{rule} To go on without it, remove this setting{caution}");
+        self.add_ineffective(key, rule, Vec::new());
+    }
+
+    /// Records a security setting without effect. The keys of `depends_on` could give it one.
+    pub(super) fn add_ineffective(&mut self, key: &str, rule: String, depends_on: Vec<String>) {
+        let problem = Problem {
             place: self.place(key),
             key: key.to_owned(),
             value: None,
             rule,
+        };
+        self.ineffective.push(Refusal {
+            problem,
+            depends_on,
         });
     }
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::problem::Problems;
 use super::{Config, ConfigError, Identity, RosterNode, listen_address};
 
-fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
+pub(super) fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
     let bind_ip = config.added().cluster.replica_bind_ip;
     let ip = match bind_ip.as_ref().unwrap_or(&node.ip).parse() {
         Ok(ip) => ip,

@@ -332,6 +332,13 @@ const CORE: &[Key] = &[
          listener",
     ),
     key(
+        "node.insecure_network",
+        Flag,
+        "false",
+        "start although listeners or links beyond loopback lack TLS or authentication; for private \
+         networks and service meshes",
+    ),
+    key(
         "node.memory_budget",
         Size,
         "",

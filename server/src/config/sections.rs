@@ -5,6 +5,7 @@
 
 use serde::Deserialize;
 
+use super::refusal::Sources;
 use super::values::{ConfigDuration, ConfigSize, Secret};
 
 /// The whole file.
@@ -56,6 +57,8 @@ pub struct Config {
     /// Warnings for the operator, which do not prevent a boot.
     #[serde(skip)]
     pub warnings: Vec<String>,
+    #[serde(skip)]
+    pub(super) sources: Sources,
 }
 
 /// `[runtime]`.
@@ -350,7 +353,7 @@ pub struct HttpCors {
     pub enabled: bool,
     /// Methods that cross-origin requests may use.
     pub allowed_methods: Vec<String>,
-    /// Origins that may send requests.
+    /// Origins that may send requests, besides those of the nodes.
     pub allowed_origins: Vec<String>,
     /// Headers that cross-origin requests may have.
     pub allowed_headers: Vec<String>,

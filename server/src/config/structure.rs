@@ -101,7 +101,10 @@ impl Checker<'_> {
             (Some(SettingEffect::Demand(rule)), _) if is_closed => self.problems.add(path, rule),
             (_, Some((_, key))) if is_closed => self.problems.add(path, no_such_key(key)),
             (_, None) if is_closed => self.problems.add(path, "there is no such key"),
-            (_, Some((written, key))) => self.problems.add_near_miss(&written, no_such_key(key)),
+            (_, Some((written, key))) => {
+                self.problems
+                    .add_near_miss(&written, key, &no_such_key(key));
+            }
             (_, None) => {
                 let warning = format!("{path} is not a key of this server and has no effect");
                 self.warnings.push(warning);
@@ -110,13 +113,14 @@ impl Checker<'_> {
     }
 
     /// Reports a known path in quotes, such as `"tls.enabled" = true` in `[http]`. To TOML that is
-    /// one name with a dot in it. Earlier releases booted with such files, so it is only a warning.
+    /// one name with a dot in it. Only a security key keeps a node from starting.
     fn quoted(&mut self, path: &str) {
         let rule = "quotes make this one name, which is no key; remove the quotes";
         let shape = pattern(path);
         let mut keys = schema::keys().filter(|key| is_at_or_below(key.path, &shape));
-        if keys.any(near_miss::is_security_key) {
-            self.problems.add_near_miss(path, rule.to_owned());
+        if let Some(key) = keys.find(|key| near_miss::is_security_key(key)) {
+            self.problems
+                .add_near_miss(path, key.path, &format!("{rule}."));
         } else {
             self.warnings.push(format!("{path} has no effect: {rule}"));
         }

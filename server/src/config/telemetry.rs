@@ -32,7 +32,7 @@ impl Config {
 }
 
 impl Signal {
-    fn transport(&self) -> String {
+    pub(super) fn transport(&self) -> String {
         self.transport.trim().to_ascii_lowercase()
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{ConfigError, environment, secrets};
@@ -39,8 +40,10 @@ pub struct Variables {
     named: BTreeMap<String, String>,
     /// The names whose values come from the configuration file.
     defaulted: BTreeSet<String>,
-    /// About lines of the `.env` file that may not mean what they seem to.
-    warnings: Vec<String>,
+    /// The `.env` file that was read.
+    env_file: Option<PathBuf>,
+    /// The name and a description of each of its variables that may not mean what it seems to.
+    doubts: Vec<(String, String)>,
 }
 
 /// Names only: a value may be a secret.
@@ -54,7 +57,8 @@ impl Variables {
     /// Returns the variables of this process, with those of the `.env` file as a fallback.
     ///
     /// # Errors
-    /// [`ConfigError::DotEnv`] when that file is named or exists, and cannot be read, and
+    /// [`ConfigError::DotEnv`] when that file is named or exists, and cannot be read,
+    /// [`ConfigError::Foreign`] when it was found by searching and is another user's, and
     /// [`ConfigError::Rule`] when the line of a secret has become part of another variable.
     pub fn of_process() -> Result<Self, ConfigError> {
         let own = std::env::vars_os().filter_map(|(name, value)| {
@@ -91,7 +95,7 @@ impl Variables {
     /// name, or else the one in the working directory or a parent of it.
     pub(super) fn with_env_file(self) -> Result<Self, ConfigError> {
         let mut variables = self;
-        let Some(path) = variables.file(ENV_PATH, ".env") else {
+        let Some(path) = variables.file(ENV_PATH, ".env")? else {
             return Ok(variables);
         };
         let failed = |source| ConfigError::DotEnv {
@@ -102,9 +106,8 @@ impl Variables {
         let file = super::env_file::parse(&bytes).map_err(failed)?;
         for (name, doubt) in file.doubts {
             if variables.get(&name).is_none() {
-                variables
-                    .warnings
-                    .push(format!("{}: {doubt}", path.display()));
+                let doubt = format!("{}: {doubt}", path.display());
+                variables.doubts.push((name, doubt));
             }
         }
         for (name, value) in file.variables {
@@ -112,6 +115,7 @@ impl Variables {
                 variables.named.entry(name).or_insert(value);
             }
         }
+        variables.env_file = Some(path);
         Ok(variables)
     }
 
@@ -127,8 +131,19 @@ impl Variables {
         }
     }
 
-    pub(super) fn warnings(&self) -> &[String] {
-        &self.warnings
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.doubts.iter().map(|(_, it)| it.clone()).collect()
+    }
+
+    /// Says how the `.env` file has changed the value of a variable, if it has.
+    pub(crate) fn doubt_about(&self, name: &str) -> Option<&str> {
+        let found = self.doubts.iter().find(|(of, _)| of == name);
+        found.map(|(_, doubt)| doubt.as_str())
+    }
+
+    /// The `.env` file that was read, if any.
+    pub(crate) fn env_file(&self) -> Option<&Path> {
+        self.env_file.as_deref()
     }
 
     /// A variable that is set and not empty.
@@ -162,16 +177,27 @@ impl Variables {
             .filter(|(name, _)| name.starts_with("IGGY_"))
     }
 
-    /// The configuration file, if one is named or the default one exists.
-    pub(crate) fn config_file(&self) -> Option<PathBuf> {
-        self.file(CONFIG_PATH, CONFIG_DEFAULT)
+    /// The configuration file: `given`, or the one that a variable names, or else the default one
+    /// if that exists.
+    pub(crate) fn config_file(&self, given: Option<&Path>) -> Result<Option<PathBuf>, ConfigError> {
+        match given {
+            Some(file) => Ok(Some(file.to_owned())),
+            None => self.file(CONFIG_PATH, CONFIG_DEFAULT),
+        }
     }
 
     /// The file that `variable` names, or else `default` if that exists. A named file is returned
     /// even if it is missing, so that reading it fails.
-    fn file(&self, variable: &str, default: &str) -> Option<PathBuf> {
-        let named = self.get(variable);
-        search(Path::new(named.unwrap_or(default))).or_else(|| named.map(PathBuf::from))
+    fn file(&self, variable: &str, default: &str) -> Result<Option<PathBuf>, ConfigError> {
+        let named = self.get(variable).map(Path::new);
+        let found = search(named.unwrap_or(Path::new(default)));
+        if let Some(found) = found
+            .as_deref()
+            .filter(|_| !named.is_some_and(Path::is_file))
+        {
+            check_owner(found)?;
+        }
+        Ok(found.or(named.map(Path::to_owned)))
     }
 
     /// The effective configuration goes to the log unless this says otherwise.
@@ -193,6 +219,20 @@ pub fn is_configuration(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| {
         name.starts_with("IGGY_") && (!is_exempt(name) || name == CONFIG_PATH || name == ENV_PATH)
     })
+}
+
+/// Anybody can write to some parent folders, such as `/tmp`. The owner of a link counts too.
+fn check_owner(path: &Path) -> Result<(), ConfigError> {
+    let trusted = [0, rustix::process::geteuid().as_raw()];
+    let entries = [path.symlink_metadata(), path.metadata()];
+    let mut owners = entries.into_iter().flatten().map(|entry| entry.uid());
+    match owners.find(|owner| !trusted.contains(owner)) {
+        None => Ok(()),
+        Some(owner) => Err(ConfigError::Foreign {
+            path: path.to_owned(),
+            owner,
+        }),
+    }
 }
 
 /// A relative path is looked for in the working directory and then in each of its parents.

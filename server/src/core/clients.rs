@@ -71,6 +71,7 @@ mod session_eviction;
 mod session_links;
 mod step;
 mod system;
+mod token_lifetime;
 mod token_uses;
 mod traffic;
 mod unlocated_members;

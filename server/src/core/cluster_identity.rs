@@ -3,7 +3,7 @@
 //! cluster by mistake.
 
 use biplane_partition_plane::{History, Kinship};
-use biplane_wire::xxh3;
+use biplane_wire::{ClusterId, xxh3};
 use serde::{Deserialize, Serialize};
 
 /// The HTTP header in which a client names the cluster that it means, and the body of a ping that
@@ -45,6 +45,30 @@ impl ClusterIdentity {
 
     pub(super) fn number(self) -> u64 {
         self.number
+    }
+}
+
+/// Names the cluster that has issued a token, because other clusters may have the same key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterClaim {
+    /// A hash of `cluster.name`.
+    name: u64,
+    /// The cluster's identity, unless the node did not know it yet.
+    identity: Option<u64>,
+}
+
+impl ClusterClaim {
+    pub(crate) fn new(name: ClusterId, identity: Option<ClusterIdentity>) -> Self {
+        Self {
+            name: name.0 as u64,
+            identity: identity.map(ClusterIdentity::number),
+        }
+    }
+
+    /// Whether both are known to name different clusters.
+    pub(super) fn contradicts(self, other: Self) -> bool {
+        let identities = self.identity.zip(other.identity);
+        self.name != other.name || identities.is_some_and(|(one, other)| one != other)
     }
 }
 

@@ -21,6 +21,7 @@
 //!   created up to then may have run on this node before it lost its data.
 //! - `encryption.*`: the record of which encryption keys are and were in use.
 //! - `quic-reset.key`: the secret for QUIC's stateless resets.
+//! - `root.password`: the password that a single node has generated for root, for the operator.
 //! - `standby.prom`: the metrics of a standby.
 //! - `redo.in-use`, `redo.mirrored`, `*.kept`: exist only while the redo files of a cluster or of a
 //!   single node, or a file of kept writes, do.
@@ -217,6 +218,8 @@ pub static FILE_KINDS: &[FileKind] = &[
         ["a checksum, where it has entries", NORMAL, "written again"]),
     kind("metadata/root.user", Role::Setting,
         ["`root.checksums`", ANY_START, "the snapshot, a copy from a peer, or the environment"]),
+    kind("root.password", Role::Scratch,
+        ["nothing reads it", "not needed", "`biplane recover root-password` sets another"]),
     kind("metadata/root.checksums", Role::Derived,
         [CHECKSUM, ANY_START, "written again"]),
     kind("metadata/recovering metadata/restored metadata/refilled", Role::State,

@@ -24,6 +24,7 @@ pub use self::export::{Export, Exported};
 use super::monitor::Health;
 use super::network::{Ended, LinkLoad};
 use super::shard::{Recovered, Recovery, ShardDone, ShardJob};
+use crate::core::cluster_identity::ClusterClaim;
 
 /// Names a client connection for as long as the process lives.
 pub type ConnectionId = u64;
@@ -138,11 +139,22 @@ pub enum ClientInput {
     Closed,
     /// A send above the size limit, without its body. The core refuses it.
     Oversized(Typed<RequestHeader>),
-    /// The next requests come from this address, with this access token, and were authenticated in
-    /// this access generation of their user. The HTTP listener serves all HTTP clients that share a
-    /// credential on one connection.
+    /// The next requests come from this address, with this credential. The HTTP listener serves all
+    /// HTTP clients that share a credential on one connection.
     #[doc(hidden)]
-    Caller(SocketAddr, Option<TokenMark>, u64),
+    Caller(SocketAddr, Bearer),
+}
+
+/// What the core must know of a credential that the HTTP listener has checked.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Bearer {
+    /// The access token that it is, or was made from.
+    pub(crate) token: Option<TokenMark>,
+    /// The user's access generation at the check.
+    pub(crate) access_generation: u64,
+    /// When a trusted issuer's token expires, in microseconds since the epoch.
+    pub(crate) issuer_expiry: Option<u64>,
 }
 
 /// Work for the driver, to be started in this order.
@@ -309,6 +321,14 @@ pub struct Issued {
     pub(crate) access_generation: Option<u64>,
     /// The low 64 bits of the client id of every session that the HTTP API opens for this token.
     pub(crate) session_tag: u64,
+    /// When it expires, in seconds since the epoch.
+    pub(crate) expires: u64,
+    /// The id of the login, which a renewal keeps.
+    pub(crate) login: u64,
+    /// [`Identified::login_op`]. Older servers do not write it.
+    pub(crate) login_op: Option<u64>,
+    /// Older servers do not write it.
+    pub(crate) cluster: Option<ClusterClaim>,
 }
 
 /// A user, identified by id and creation time, because ids are reused after a deletion.
@@ -348,6 +368,10 @@ pub struct Identified {
     pub(crate) token: Option<TokenMark>,
     /// The user's access generation, which rises whenever all of the user's access is ended.
     pub(crate) access_generation: u64,
+    /// The last metadata op before the login. A later change of the password ends its tokens.
+    pub(crate) login_op: u64,
+    /// Whether a token of the HTTP API may be renewed.
+    pub(crate) is_renewable: bool,
 }
 
 /// The client that an operator evicts.

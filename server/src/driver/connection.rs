@@ -31,6 +31,7 @@ pub(crate) use self::requests::REQUESTS_MAX;
 use self::requests::{Requests, Ticket};
 use crate::core::{ClientFrame, ClientInput, ConnectionId};
 use crate::driver::limits::{Counts, Limits, Registration, Table, descriptors, vanished};
+use crate::driver::net::origins::Origins;
 use crate::driver::net::refusals::RefusalCounts;
 use crate::driver::net::stream::{self, Reader, Writer};
 use crate::driver::net::tls::{ClientTls, TlsRefusal};
@@ -121,6 +122,8 @@ pub(crate) struct ListenerState {
 pub(crate) struct ListenerKind {
     tls: Option<ClientTls>,
     websocket: Option<websocket::Limits>,
+    /// The web pages that may open a WebSocket.
+    origins: Arc<Origins>,
 }
 
 impl ListenerKind {
@@ -129,14 +132,20 @@ impl ListenerKind {
         Self {
             tls,
             websocket: None,
+            origins: Arc::default(),
         }
     }
 
     /// One frame per WebSocket message.
-    pub(crate) fn websocket(tls: Option<ClientTls>, limits: websocket::Limits) -> Self {
+    pub(crate) fn websocket(
+        tls: Option<ClientTls>,
+        limits: websocket::Limits,
+        origins: Origins,
+    ) -> Self {
         Self {
             tls,
             websocket: Some(limits),
+            origins: Arc::new(origins),
         }
     }
 
@@ -157,13 +166,13 @@ impl ListenerKind {
             Some(tls) => {
                 let mut session = tls.accept(socket).await?;
                 if self.websocket.is_some() {
-                    websocket::upgrade(&mut session).await?;
+                    websocket::upgrade(&mut session, &self.origins).await?;
                 }
                 stream::tls(session)
             }
             None => {
                 if self.websocket.is_some() {
-                    websocket::upgrade(&mut socket).await?;
+                    websocket::upgrade(&mut socket, &self.origins).await?;
                 }
                 stream::plain(socket)
             }

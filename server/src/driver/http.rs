@@ -55,6 +55,7 @@ use crate::config::{Http, Identity, WebSettings};
 use crate::core::ConnectionId;
 use crate::driver::connection::ClientEvent;
 use crate::driver::limits::Share;
+use crate::driver::net::origins::Origins;
 use crate::driver::net::tls::HttpTlsFiles;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
@@ -73,6 +74,7 @@ pub(crate) use permissions::PermissionsJson;
 /// What every request of the listener shares.
 pub(crate) struct Web {
     config: Http,
+    origins: Origins,
     identity: Arc<Identity>,
     tokens: Tokens,
     issuers: issuers::Issuers,
@@ -118,6 +120,8 @@ pub(crate) struct WebSetup {
     pub(crate) config: Http,
     /// The keys of that section that `Http` does not hold.
     pub(crate) settings: WebSettings,
+    /// The web pages that may read answers.
+    pub(crate) origins: Origins,
     /// Who this node is.
     pub(crate) identity: Arc<Identity>,
     /// Where the other nodes are.
@@ -153,6 +157,7 @@ impl Web {
             in_progress: places::Places::new(setup.limits.http.busy_max()),
             bulk: setup.bulk,
             config: setup.config,
+            origins: setup.origins,
             identity: setup.identity,
             tokens: setup.tokens,
             status: setup.status,

@@ -222,7 +222,7 @@ pub(crate) fn follow_level(
     file: Option<PathBuf>,
     variables: &Variables,
 ) -> Option<Arc<Reloaded<()>>> {
-    let file = file.or(variables.config_file())?;
+    let file = file?;
     // A copy of all variables would keep secrets in memory.
     let kept = ["RUST_LOG", "IGGY_LOGGING_LEVEL"].into_iter();
     let variables =

@@ -93,9 +93,10 @@ struct Report {
 impl Report {
     fn of(file: &Path) -> Result<Self, ConfigError> {
         let variables = Variables::of_process()?;
-        let (checked, near_misses) = Config::inspect(&read_file(file)?, &variables);
+        let checked = Config::check_file(Some(file), &read_file(file)?, &variables);
         let mut problems = checked.problems;
-        problems.extend(near_misses);
+        let refusals = checked.config.iter().flat_map(Config::refusals);
+        problems.extend(refusals.map(|refusal| refusal.problem));
         problems.sort_by_key(|problem| line_of(problem).unwrap_or(usize::MAX));
         let files = checked.config.as_ref().map(Findings::of);
         let files = files.unwrap_or_default();

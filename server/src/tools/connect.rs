@@ -15,6 +15,7 @@ mod access;
 mod address;
 mod balancers;
 mod changes;
+mod clear_text;
 mod error;
 mod frozen;
 pub(super) mod home;
@@ -25,6 +26,7 @@ mod name_tracker;
 mod nodes;
 mod other_nodes;
 mod session;
+mod stored_login;
 mod tunnel;
 
 use std::collections::HashMap;
@@ -40,6 +42,7 @@ use serde_json::Value;
 pub(super) use self::access::{Access, Credential, Settings};
 pub(super) use self::address::{Address, unresolved};
 pub(super) use self::changes::of_incarnation;
+pub(super) use self::clear_text::ClearText;
 use self::error::Silence;
 pub(super) use self::error::{Error, NOT_ASKED, Outcome};
 use self::http::HttpClient;
@@ -105,7 +108,10 @@ impl Cluster {
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
         let web = HttpClient::new(&settings)?;
         let entry = match block_on(web.resolve()) {
-            Ok(seeds) => block_on(web.first_serving(&seeds)),
+            Ok(seeds) => {
+                seeds.iter().try_for_each(|seed| web.check_privacy(*seed))?;
+                block_on(web.first_serving(&seeds))
+            }
             // In a container network, the name of a node that is down does not resolve.
             Err(error) => *block_on(settings.other_nodes.confirmed(&web))
                 .first()
@@ -139,6 +145,11 @@ impl Cluster {
     /// Whether the command logs in with a password, and not with a token.
     pub(super) fn has_password(&self) -> bool {
         self.web.has_password()
+    }
+
+    /// Whether the command logs in with the token of a profile.
+    pub(super) fn uses_profile(&self) -> bool {
+        self.settings.stored_login.is_some() && !self.has_password()
     }
 
     /// How a prompt names the cluster. Many clusters have the same name.

@@ -64,6 +64,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
     (
         "Operate",
         &[
+            ("init", "Write the files of a new, secure cluster"),
             ("serve", "Run one node; the same as no command"),
             ("config", "Work with a configuration file"),
             ("apply", "Make topics, groups and rights match a file"),

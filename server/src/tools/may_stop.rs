@@ -1,5 +1,5 @@
 //! `biplane may-stop`: whether the cluster keeps its quorum without one node, and whether the
-//! certificates, the encryption keys and the security of replica links let that node come back.
+//! certificates, the encryption keys and the security settings let that node come back.
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
@@ -66,8 +66,8 @@ struct MayStopArgs {
 pub fn command() -> clap::Command {
     MayStopArgs::augment_args(clap::Command::new(NAME)).about(
         "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it, or a certificate, an encryption key or a change of \
-         cluster.auth or cluster.tls would keep it from coming back",
+         checked; 3: the cluster needs it, or a certificate, an encryption key or a security \
+         setting would keep it from coming back",
     )
 }
 
@@ -107,6 +107,7 @@ enum StopDecision {
     BadCertificate,
     BadKeys,
     LinkSecurityChanges,
+    Insecure,
 }
 
 impl StopDecision {
@@ -120,6 +121,11 @@ impl StopDecision {
                 "encryption_keys",
                 "its next start would refuse these encryption keys. Correct them, or run this \
                  command with all of the node's IGGY_ENCRYPTION_ variables",
+            )),
+            Self::Insecure => Some((
+                "insecure",
+                "its next start would refuse these settings. Correct them, or run this command \
+                 with all of the node's variables",
             )),
             Self::LinkSecurityChanges => Some((
                 "link_security",
@@ -243,7 +249,13 @@ async fn check(
     let in_effect = running_config(&config, &data);
     let running = in_effect.as_ref().and_then(|it| Dialer::of(it, args));
     let own = Identity::new(&config, args.replica_id)?.replica;
-    // Waiting does not help here, so this comes first.
+    // Waiting does not help with the settings or the keys, so they come first.
+    let (refused, unchecked_settings) =
+        check_settings(&config, in_effect.as_ref(), &variables, &data);
+    if !refused.is_empty() {
+        notes.set_problems(refused);
+        return Ok(StopDecision::Insecure);
+    }
     let hidden = hidden_variables(&config, &variables, &data);
     let unchecked_keys = match check_keys(args, &config, in_effect.as_ref(), &data) {
         KeyCheck::Accepted => None,
@@ -295,6 +307,7 @@ async fn check(
                     let keys =
                         unchecked_keys.map(|why| format!("the encryption keys, because {why}"));
                     notes.unchecked.extend(files.chain(keys));
+                    notes.unchecked.extend(unchecked_settings);
                     notes.unchecked.extend(links.into_unchecked());
                     notes.problems.clear();
                     return Ok(StopDecision::MayStop);
@@ -324,6 +337,30 @@ fn running_config(edited: &Config, data: &Path) -> Option<Config> {
 
 fn running_file(edited: &Config, data: &Path) -> PathBuf {
     data.join(&edited.runtime.path).join(CURRENT_CONFIG)
+}
+
+/// Returns the unsafe settings that the next start would refuse, and those that it would refuse
+/// only if the node lacked a variable, as this command does.
+fn check_settings(
+    edited: &Config,
+    running: Option<&Config>,
+    own: &Variables,
+    data: &Path,
+) -> (Vec<String>, Vec<String>) {
+    let text = std::fs::read_to_string(running_file(edited, data)).unwrap_or_default();
+    let running = running.map(|config| (config, text.as_str()));
+    let (mut refused, mut unchecked) = (Vec::new(), Vec::new());
+    for refusal in edited.refusals() {
+        let problem = &refusal.problem;
+        match refusal.hidden_variable(edited, running, own) {
+            None => refused.push(problem.to_string()),
+            Some(name) => unchecked.push(format!(
+                "whether the node has a variable such as {name}, which this command lacks. \
+                 Without one its start would fail: {problem}"
+            )),
+        }
+    }
+    (refused, unchecked)
 }
 
 /// Returns the encryption variables that the running node may have and this command lacks.

@@ -255,6 +255,12 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let location = Location::parse(&args.source)?;
     let variables = Variables::of_process()?;
     let config = Config::without_secrets(args.config.as_deref(), &variables)?;
+    for refusal in config.refusals() {
+        words::complain(format_args!(
+            "warning: unless its variables differ, the node will refuse to start: {}",
+            refusal.problem
+        ));
+    }
     let identity = Identity::new(&config, args.replica_id)?;
     let data = args.data.as_deref().unwrap_or(Path::new(&config.path));
     if !matches!(Location::parse(data), Ok(Location::Folder(_))) {

@@ -111,7 +111,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     .map_err(ServeError::Signals)?;
     let mut variables = Variables::of_process()?;
     let mut config = Config::for_node(args.config.as_deref(), &mut variables)?;
-    // Before the folder is touched: a wrong id must not delete data.
+    // Before the folder is touched: a start that is refused must not delete data.
+    config.check_security()?;
     let identity = Identity::new(&config, args.replica_id)?;
     cpus::CpuPlan::of(&config, identity.replica.0).confine();
     let path = args
@@ -128,10 +129,13 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let level = &config.logging.level;
     let export = config.export(&identity);
     observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
-    let _level = observe::follow_level(args.config.clone(), &variables);
+    let _level = observe::follow_level(config.file().map(Path::to_owned), &variables);
     exit_at_panics();
     if let Some(leftovers) = leftovers {
         leftovers.log("--fresh");
+    }
+    for file in variables.env_file().into_iter().chain(config.file()) {
+        info!(path = %file.display(), "read settings from a file");
     }
     log_data_folder(folder.path());
     config.record_data_folder(folder.path());

@@ -146,7 +146,7 @@ impl Connections {
         });
         match kind {
             Kind::Login(client, 0) if self.has_http && id.is_multiple_of(2) => {
-                let caller = ClientInput::Caller(([127, 0, 0, 1], 2).into(), None, 0);
+                let caller = ClientInput::Caller(([127, 0, 0, 1], 2).into(), Default::default());
                 self.inputs.push(Input::Client(id, caller));
                 let input = ClientInput::LogInAs(Account::ROOT, client);
                 self.inputs.push(Input::Client(id, input));

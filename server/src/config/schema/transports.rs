@@ -197,8 +197,9 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "http.cors.allowed_origins",
         Texts,
-        "[\"*\"]",
-        "origins; * only as the first",
+        "[]",
+        "origins of the web pages that may use HTTP and WebSocket, besides the nodes' own; * only \
+         as the first",
     ),
     key(
         "http.cors.allowed_headers",
@@ -326,6 +327,6 @@ pub(super) const KEYS: &[Key] = &[
         "http.jwt.trusted_issuers[].username",
         Text,
         "",
-        "if set, that user must have this name: user ids are reused after a deletion",
+        "that user's name; needed if a deleted user has had the id",
     ),
 ];

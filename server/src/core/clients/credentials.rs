@@ -17,6 +17,8 @@ use biplane_wire::{ClientId, ErrorCode};
 use super::pending::Wait;
 use super::session::{Bound, Session};
 use super::step::{Step, require_metadata};
+use crate::core::agreement::Feature;
+use crate::core::cluster_identity::ClusterClaim;
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
@@ -100,6 +102,9 @@ pub(super) fn check_credential(
 ) {
     let verifier = Verifier::new(step.metadata, freshness);
     let owner = match (require_metadata(step.metadata), credential) {
+        (_, Credential::Issued(token)) if !is_of_this_cluster(step, &token) => {
+            Err(ErrorCode::Unauthenticated)
+        }
         (_, Credential::Issued(token)) => verifier.bearer_of(&token),
         (Err(code), _) => Err(code),
         (_, Credential::Token(token)) => verifier.owner_of(&token),
@@ -121,6 +126,17 @@ pub(super) fn check_credential(
             .record(account.id, token, step.tick);
     }
     step.out.push(verifier.answer(number, owner));
+}
+
+fn is_of_this_cluster(step: &Step<'_>, token: &Issued) -> bool {
+    let own = ClusterClaim::new(
+        step.policy.identity.cluster,
+        step.agreement.cluster_identity(),
+    );
+    match token.cluster {
+        Some(named) => !named.contradicts(own),
+        None => !step.agreement.has_feature(Feature::NamedTokens),
+    }
 }
 
 pub(super) fn on_verified(
@@ -171,6 +187,12 @@ impl<'a> Verifier<'a> {
             expires: None,
             token: None,
             access_generation: user.access_generation(),
+            login_op: self
+                .metadata
+                .commit_min()
+                .0
+                .max(self.metadata.password_op(user.id)),
+            is_renewable: true,
             freshness: self.freshness,
             proof: proof.filter(|_| self.freshness != Freshness::Current),
         }
@@ -222,16 +244,17 @@ impl<'a> Verifier<'a> {
     }
 
     /// Returns the user that a token of an identity provider maps to. The token is a login, so the
-    /// user must be active. User ids are reused, so the user must be older than the token.
+    /// user must be active. User ids are reused, so the user must be older than the token, and
+    /// must be named if another has had the id.
     fn mapped_user(&self, token: &Mapped) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
                 && is_issued_since_end_of_access(user, token.issued_at)
-                && token
-                    .username
-                    .as_ref()
-                    .is_none_or(|name| *name == user.username)
+                && match &token.username {
+                    Some(name) => *name == user.username,
+                    None => !self.metadata.is_user_id_reused(user.id),
+                }
         };
         let user = self.metadata.state().users().by_id().get(&token.user_id);
         let user = user.filter(is_meant).ok_or(ErrorCode::Unauthenticated)?;
@@ -261,25 +284,24 @@ impl<'a> Verifier<'a> {
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
         let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
-        // An access token that is gone may have expired or may have been deleted. If the node does
-        // not know which, `is_token_revoked` assumes a deletion only until the expiry. That is
-        // enough for a connection, which stays ended. But a refused HTTP client could try again
-        // after the expiry, so a missing token counts as revoked here even then.
-        let may_be_revoked = |fingerprint: TokenMark| {
-            fingerprint
-                .expiry
-                .is_some_and(|end| token.issued_at <= end / 1_000_000)
-                && self.metadata.token_name(user.id, fingerprint).is_none()
+        let has_source = match token.source {
+            Some(source) => self.metadata.is_token_valid(user.id, source, is_own),
+            None => token
+                .login_op
+                .is_none_or(|op| op >= self.metadata.password_op(user.id)),
         };
-        let is_revoked = |fingerprint| {
-            self.metadata.is_token_revoked(user.id, fingerprint, is_own)
-                || may_be_revoked(fingerprint)
-        };
-        if !is_proven || token.source.is_some_and(is_revoked) || user.status != UserStatus::Active {
+        let has_logged_out = self.metadata.has_logged_out(user.id, token.login);
+        if !is_proven || !has_source || has_logged_out || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
+        // An older server's token does not say with which password it was made.
+        let is_of_unknown_password = token.source.is_none()
+            && token.login_op.is_none()
+            && self.metadata.password_op(user.id) > 0;
         Ok(Identified {
             token: token.source,
+            is_renewable: !is_of_unknown_password
+                && !self.metadata.may_have_logged_out(user.id, token.expires),
             ..self.identified(user, token.proof)
         })
     }

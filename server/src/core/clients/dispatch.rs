@@ -125,9 +125,7 @@ impl Clients {
                 self.logins
                     .register(step, &mut self.reads, info, user, None);
             }
-            ClientInput::Caller(address, token, generation) => {
-                step.sessions.set_caller(id, address, token, generation);
-            }
+            ClientInput::Caller(address, bearer) => step.sessions.set_caller(id, address, bearer),
             ClientInput::Resume => step.sessions.resume(id),
             ClientInput::Closed => session_links::on_closed(step, &mut self.reads, id),
         }

@@ -25,7 +25,7 @@ use super::groups::ConsumerGroups;
 use super::pending::{AuditedChange, FollowUp, Wait};
 use super::session::{Bound, Protocol, Request, RequestInfo};
 use super::step::{FeatureGate, Refusal, Served, Step, Work, header_for_plane};
-use super::{audit_events, on_behalf, options, purges};
+use super::{audit_events, on_behalf, options, purges, token_lifetime};
 use crate::core::agreement::Feature;
 use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
@@ -147,6 +147,9 @@ fn check_and_submit(
         tokens_max: step.policy.tokens_max,
     };
     let needs = preflight::needs(state, &caller, operation, body)?;
+    if operation == Operation::CreatePersonalAccessToken {
+        token_lifetime::check(step, info.connection, bound, body)?;
+    }
     let (in_flight, token_hash): (Vec<u32>, _);
     let mut secret = None;
     let supplied = match (needs, &request.job_result) {

@@ -26,7 +26,7 @@ pub(super) use super::request::{Protocol, Request, RequestInfo};
 use super::send_order::{SendOrder, content_hash};
 use super::token_uses::TokenUses;
 use super::v12_logins::V12Logins;
-use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
+use crate::core::io::{Account, Bearer, ClientFrame, ConnectionId, Output};
 
 /// The most requests queued after the one being served. Further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
@@ -66,6 +66,8 @@ pub(super) struct Session {
     pub(super) token: Option<TokenMark>,
     /// Over HTTP, the user's access generation when the listener checked the credential.
     pub(super) access_generation: Option<u64>,
+    /// See [`Bearer::issuer_expiry`].
+    pub(super) issuer_expiry: Option<u64>,
     /// Reads wait until the node has applied this metadata op.
     pub(super) watermark: Op,
     /// The session of another connection that this one acts for, after a consumer has asked for
@@ -252,6 +254,7 @@ impl Sessions {
             bound: None,
             token: None,
             access_generation: None,
+            issuer_expiry: None,
             watermark: Op::ZERO,
             attached: None,
             last_active: tick,
@@ -274,17 +277,12 @@ impl Sessions {
     }
 
     /// Sets the address and access token of the next requests on an HTTP connection.
-    pub(super) fn set_caller(
-        &mut self,
-        id: ConnectionId,
-        address: SocketAddr,
-        token: Option<TokenMark>,
-        access_generation: u64,
-    ) {
+    pub(super) fn set_caller(&mut self, id: ConnectionId, address: SocketAddr, bearer: Bearer) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.address = address;
-            session.token = token;
-            session.access_generation = Some(access_generation);
+            session.token = bearer.token;
+            session.access_generation = Some(bearer.access_generation);
+            session.issuer_expiry = bearer.issuer_expiry;
         }
     }
 

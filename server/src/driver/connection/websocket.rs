@@ -11,8 +11,12 @@ use std::io::{self, Cursor, IoSlice};
 use std::ops::Range;
 use std::sync::Arc;
 
-use async_tungstenite::accept_async_with_config;
+use async_tungstenite::accept_hdr_async_with_config;
 use async_tungstenite::tungstenite::Error;
+use async_tungstenite::tungstenite::handshake::server::{
+    Callback, ErrorResponse, Request, Response,
+};
+use async_tungstenite::tungstenite::http::StatusCode;
 use async_tungstenite::tungstenite::protocol::WebSocketConfig;
 use async_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use async_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
@@ -24,6 +28,7 @@ use tracing::debug;
 use crate::config::{ConfigSize, WebSocket};
 use crate::core::ClientFrame;
 use crate::driver::limits::{Counts, count};
+use crate::driver::net::origins::Origins;
 use crate::driver::net::stream::{Reader, Writer};
 use crate::driver::net::vectored::Slices;
 
@@ -96,13 +101,39 @@ impl Limits {
 
 /// Answers the upgrade request; any path is accepted. The library refuses bytes behind the request,
 /// so it keeps none.
-pub(super) async fn upgrade<S>(stream: &mut S) -> Result<(), Refused>
+pub(super) async fn upgrade<S>(stream: &mut S, origins: &Origins) -> Result<(), Refused>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let config = WebSocketConfig::default().read_buffer_size(0);
-    let upgraded = accept_async_with_config(stream, Some(config)).await;
+    let upgraded = accept_hdr_async_with_config(stream, OriginCheck(origins), Some(config)).await;
     upgraded.map(drop).map_err(Box::new)
+}
+
+/// Refuses the pages of other sites. Browsers apply no CORS to WebSocket, so the server must.
+struct OriginCheck<'a>(&'a Origins);
+
+impl Callback for OriginCheck<'_> {
+    fn on_request(self, request: &Request, response: Response) -> Result<Response, ErrorResponse> {
+        let header = |name| {
+            request
+                .headers()
+                .get(name)
+                .map(|it| it.to_str().unwrap_or_default())
+        };
+        // Clients outside a browser send no origin, or the address that they dial.
+        let is_allowed = header("origin").is_none_or(|origin| {
+            let authority = origin.split_once("://").map_or(origin, |(_, rest)| rest);
+            self.0.allow(origin) || header("host") == Some(authority.trim_end_matches('/'))
+        });
+        if is_allowed {
+            return Ok(response);
+        }
+        let reason = "This origin is not in http.cors.allowed_origins";
+        let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
+        *refusal.status_mut() = StatusCode::FORBIDDEN;
+        Err(refusal)
+    }
 }
 
 /// Why no more is read.

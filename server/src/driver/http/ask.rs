@@ -234,7 +234,7 @@ impl Web {
             outbox,
             &self.limits,
             vec![
-                ClientInput::Caller(call.head.client, caller.token, caller.access_generation),
+                ClientInput::Caller(call.head.client, caller.bearer),
                 ClientInput::ReadAs(caller.account, request),
             ],
         );

@@ -72,7 +72,7 @@ impl Web {
     /// Classifies a refused bearer token for the audit log.
     pub(super) fn shown(&self, token: &str) -> PresentedCredential {
         match self.tokens.genuine(token) {
-            Some(own) if own.expires < self.status.now_seconds() => {
+            Some(own) if own.issued.expires < self.status.now_seconds() => {
                 PresentedCredential::Expired(own.issued)
             }
             Some(own) => PresentedCredential::Issued(own.issued),

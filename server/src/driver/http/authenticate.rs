@@ -9,7 +9,7 @@ use super::call::{Caller, Head};
 use super::issuers::Trusted;
 use super::jwt;
 use super::route::Endpoint;
-use crate::core::{Credential, Input};
+use crate::core::{Bearer, Credential, Identified, Input};
 
 /// Longest personal access token that is looked up, in bytes.
 const TOKEN_LENGTH_MAX: usize = 1024;
@@ -44,13 +44,13 @@ impl Web {
         {
             return self.mapped_caller(trusted).await;
         }
-        let (credential, key, expires) = match own {
+        let (credential, key, issued) = match own {
             Some(verified) => {
                 let key = jwt::session_key(&verified.jti);
                 (
                     Credential::Issued(verified.issued),
                     key,
-                    Some(verified.expires),
+                    Some(verified.issued),
                 )
             }
             None if token.is_empty() || token.len() > TOKEN_LENGTH_MAX => {
@@ -61,7 +61,6 @@ impl Web {
                 (Credential::Token(token.to_owned()), key, None)
             }
         };
-        let is_issued = matches!(credential, Credential::Issued(_));
         let owner = if endpoint == Endpoint::Send && self.sessions.knows(&key) {
             self.check(credential, Input::Recognize).await
         } else {
@@ -71,11 +70,13 @@ impl Web {
             Ok(owner) => Ok(Caller {
                 account: owner.account,
                 freshness: owner.freshness,
-                token: owner.token,
-                access_generation: owner.access_generation,
-                is_provisional: is_issued && owner.proof.is_some(),
+                bearer: bearer(&owner, None),
+                issued,
+                is_provisional: issued.is_some() && owner.proof.is_some(),
                 key,
-                expires: expires.or(owner.expires.map(|micros| micros / 1_000_000)),
+                expires: issued
+                    .map(|it| it.expires)
+                    .or(owner.expires.map(|micros| micros / 1_000_000)),
             }),
             Err(code) => Err(refusal(code)),
         }
@@ -88,12 +89,20 @@ impl Web {
         Ok(Caller {
             account: owner.account,
             freshness: owner.freshness,
-            token: owner.token,
-            access_generation: owner.access_generation,
+            bearer: bearer(&owner, Some(token.expires.saturating_mul(1_000_000))),
+            issued: None,
             is_provisional: false,
             key: token.session_key(owner.account),
             expires: Some(token.expires),
         })
+    }
+}
+
+fn bearer(owner: &Identified, issuer_expiry: Option<u64>) -> Bearer {
+    Bearer {
+        token: owner.token,
+        access_generation: owner.access_generation,
+        issuer_expiry,
     }
 }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 
-use biplane_metadata_plane::{Freshness, TokenMark};
+use biplane_metadata_plane::Freshness;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest};
 use biplane_wire::{ErrorCode, Identifier, Name, OptionalPartition};
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use trillium_http::Method;
 
 use super::answer::Answer;
 use super::mismatch;
-use crate::core::Account;
+use crate::core::{Account, Bearer, Issued};
 use crate::driver::limits::ReplyMemory;
 use crate::driver::queries::question::Requester;
 
@@ -64,17 +64,17 @@ pub(crate) struct Caller {
     pub(crate) key: String,
     /// When the credential ends, seconds.
     pub(crate) expires: Option<u64>,
-    /// The access token that the credential is, or was made from.
-    pub(crate) token: Option<TokenMark>,
-    /// The user's access generation when the credential was checked.
-    pub(crate) access_generation: u64,
+    /// What the core needs for the caller's requests.
+    pub(crate) bearer: Bearer,
+    /// The claims, if it is a token that a node has issued.
+    pub(crate) issued: Option<Issued>,
 }
 
 impl Caller {
     pub(super) fn at(&self, head: &Head) -> Requester {
         Requester {
             account: self.account,
-            token: self.token,
+            token: self.bearer.token,
             address: head.client,
         }
     }

@@ -3,14 +3,15 @@
 use super::answer::Answer;
 use super::call::Head;
 use crate::config::HttpCors;
+use crate::driver::net::origins::Origins;
 
 impl HttpCors {
     /// The answer to a preflight, which needs no token; `None` for any other request.
-    pub(crate) fn preflight(&self, head: &Head) -> Option<Answer> {
+    pub(crate) fn preflight(&self, origins: &Origins, head: &Head) -> Option<Answer> {
         if !self.enabled || !head.preflight {
             return None;
         }
-        let mut answer = self.mark(head, Answer::empty(200).without_view());
+        let mut answer = self.mark(origins, head, Answer::empty(200).without_view());
         answer = answer.with(
             "access-control-allow-methods",
             self.allowed_methods.join(","),
@@ -26,7 +27,7 @@ impl HttpCors {
     }
 
     /// Adds what a browser needs to let its page see `answer`.
-    pub(crate) fn mark(&self, head: &Head, mut answer: Answer) -> Answer {
+    pub(crate) fn mark(&self, origins: &Origins, head: &Head, mut answer: Answer) -> Answer {
         if !self.enabled {
             return answer;
         }
@@ -34,8 +35,8 @@ impl HttpCors {
         answer = answer.with("vary", vary);
         let origin = head.origin.as_ref();
         let allowed = match origin {
-            _ if self.allowed_origins.first().is_some_and(|it| it == "*") => Some("*"),
-            Some(origin) if self.allowed_origins.contains(origin) => Some(origin.as_str()),
+            _ if origins.allow_all() => Some("*"),
+            Some(origin) if origins.allow(origin) => Some(origin.as_str()),
             _ => None,
         };
         if let Some(allowed) = allowed {
@@ -58,10 +59,12 @@ mod tests {
 
     use super::super::call::tests::head;
     use super::*;
+    use crate::config::{Config, Identity};
 
-    fn cors() -> HttpCors {
-        let config = crate::config::Config::parse("").expect("no file is legal");
-        config.http.cors
+    fn cors(keys: &str) -> (HttpCors, Origins) {
+        let config = Config::parse(&format!("[http.cors]\n{keys}")).unwrap();
+        let origins = Origins::of(&config, &Identity::new(&config, None).unwrap());
+        (config.http.cors, origins)
     }
 
     fn header<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
@@ -81,23 +84,23 @@ mod tests {
 
     #[test]
     fn a_preflight_is_answered_and_nothing_else_is() {
-        let policy = cors();
-        let answer = policy.preflight(&from("http://a", true)).unwrap();
+        let (policy, origins) = cors("allowed_origins = ['*']");
+        let answer = policy.preflight(&origins, &from("http://a", true)).unwrap();
         assert_eq!(answer.status, 200);
         assert_eq!(header(&answer, "access-control-allow-origin"), Some("*"));
         let methods = header(&answer, "access-control-allow-methods");
         assert_eq!(methods, Some("GET,POST,PUT,DELETE"));
-        assert!(policy.preflight(&from("http://a", false)).is_none());
+        assert!(
+            policy
+                .preflight(&origins, &from("http://a", false))
+                .is_none()
+        );
     }
 
     #[test]
     fn only_listed_origins_are_allowed() {
-        let policy = HttpCors {
-            allowed_origins: vec!["http://a".to_owned()],
-            allow_credentials: true,
-            ..cors()
-        };
-        let mark = |origin: &str| policy.mark(&from(origin, false), Answer::empty(200));
+        let (policy, origins) = cors("allowed_origins = ['http://a']\nallow_credentials = true");
+        let mark = |origin: &str| policy.mark(&origins, &from(origin, false), Answer::empty(200));
         let allowed = mark("http://a");
         assert_eq!(
             header(&allowed, "access-control-allow-origin"),

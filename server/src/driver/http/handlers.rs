@@ -104,7 +104,7 @@ impl Web {
             E::BackupMetadata => self.export(call, caller, Query::Metadata).await,
             E::BackupSurvey => self.export(call, caller, Query::Survey(call.json()?)).await,
             E::BackupBatches => self.export(call, caller, Query::Read(call.json()?)).await,
-            E::Logout => Ok(self.log_out(caller).await),
+            E::Logout => self.log_out(call, caller).await,
             E::Users => self.users(call, caller).await,
             E::CreateUser => self.create_user(call, caller).await,
             E::User => self.user(call, caller).await,

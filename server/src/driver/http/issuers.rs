@@ -4,11 +4,10 @@
 mod cache;
 mod keys;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64ct::{Base64UrlUnpadded, Encoding as _};
-use biplane_metadata_plane::Freshness;
 use biplane_wire::ErrorCode;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -66,8 +65,6 @@ pub(super) struct Issuers {
 struct Issuer {
     config: TrustedIssuer,
     keys: Arc<Cache>,
-    /// Without a configured name: the user that had the id when it was first used.
-    first_user: OnceLock<Account>,
     warned: Mutex<Option<Instant>>,
 }
 
@@ -87,7 +84,6 @@ impl Issuers {
         let entries = settings.issuers.iter().map(|config| Issuer {
             config: config.clone(),
             keys: Arc::new(Cache::new(config, settings)),
-            first_user: OnceLock::new(),
             warned: Mutex::default(),
         });
         Self {
@@ -166,20 +162,20 @@ impl Trusted<'_> {
         })
     }
 
-    /// Passes the node's answer to [`Self::credential`] on, unless the id now belongs to another
-    /// user. A genuine token without a user is for the operator to fix, so it is logged.
+    /// Passes the node's answer to [`Self::credential`] on.
+    /// A genuine token without a user is for the operator to fix, so it is logged.
     pub(super) fn confirm(
         &self,
         owner: Result<Identified, ErrorCode>,
     ) -> Result<Identified, ErrorCode> {
         let reason = match owner {
-            Ok(owner) if self.issuer.is_same_user(&owner) => return Ok(owner),
-            Err(ErrorCode::TransientNotAccepted) => return owner,
-            Ok(_) => {
-                "its user was deleted and the id now belongs to a new user; if that is intended, \
-                 set username in its entry of http.jwt.trusted_issuers"
-            }
+            Ok(_) | Err(ErrorCode::TransientNotAccepted) => return owner,
             Err(ErrorCode::UserInactive) => "its user is inactive",
+            Err(_) if self.issuer.config.username.is_none() => {
+                "its user does not exist, is newer than the token, or has the id of a user who was \
+                 deleted; to accept such a user, set username in its entry of \
+                 http.jwt.trusted_issuers"
+            }
             Err(_) => "its user does not exist, has another name, or is newer than the token",
         };
         let mut warned = self.issuer.warned.lock();
@@ -199,19 +195,5 @@ impl Trusted<'_> {
     /// A `jti` is unique only within its issuer, and a session belongs to one account.
     pub(super) fn session_key(&self, account: Account) -> String {
         format!("issuer:{}:{}:{}", self.index, account.created_at, self.id)
-    }
-}
-
-impl Issuer {
-    fn is_same_user(&self, owner: &Identified) -> bool {
-        if self.config.username.is_some() {
-            return true;
-        }
-        if owner.freshness == Freshness::Current {
-            self.first_user.get_or_init(|| owner.account);
-        }
-        self.first_user
-            .get()
-            .is_none_or(|first| *first == owner.account)
     }
 }

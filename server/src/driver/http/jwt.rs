@@ -9,14 +9,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
-use biplane_metadata_plane::TokenMark;
+use biplane_metadata_plane::{HttpLogout, TokenMark};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Sha256, Sha384, Sha512};
 use zeroize::Zeroizing;
 
 use crate::config::{Config, ConfigError, Expiry, HttpJwt, parse_expiry};
-use crate::core::{Account, Issued};
+use crate::core::cluster_identity::ClusterClaim;
+use crate::core::{Identified, Issued};
 
 /// What the cluster secret is hashed with to become the key.
 const KEY_CONTEXT: &str = "apache-iggy server http-jwt v1 psk->hs256-key";
@@ -133,6 +134,14 @@ struct Claims {
     /// The user's access generation at the login. Older servers neither write nor read it.
     #[serde(default)]
     access_generation: Option<u64>,
+    /// The id of the login, in a token that was renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<u64>,
+    /// See [`Identified::login_op`].
+    #[serde(default)]
+    login_op: Option<u64>,
+    #[serde(default)]
+    cluster: Option<ClusterClaim>,
 }
 
 /// A token that was issued here, or on a node with the same key.
@@ -142,8 +151,6 @@ pub(crate) struct Verified {
     pub(crate) jti: String,
     /// The claims that identify the token's user.
     pub(crate) issued: Issued,
-    /// When it ends, in seconds.
-    pub(crate) expires: u64,
 }
 
 /// Issues and verifies tokens.
@@ -215,31 +222,51 @@ impl Tokens {
         })
     }
 
-    /// A token for `user` and when it ends, in seconds. `now` is in seconds, too.
-    pub(crate) fn issue(
-        &self,
-        user: Account,
-        proof: Option<u64>,
-        source: Option<TokenMark>,
-        access_generation: u64,
-        now: u64,
-    ) -> Option<(String, u64)> {
-        let life = match self.life {
+    fn life_seconds(&self) -> u64 {
+        match self.life {
             Expiry::After(life) => life.as_secs(),
             // Validation refuses `ServerDefault` for this setting.
             Expiry::Never | Expiry::ServerDefault => NEVER_SECONDS,
-        };
+        }
+    }
+
+    /// Returns the record that ends the login of `token`. It outlasts every renewal up to `now`.
+    pub(super) fn logout(&self, token: &Issued, now: u64) -> HttpLogout {
+        let last = token.expires.max(now.saturating_add(self.life_seconds()));
+        HttpLogout {
+            login: token.login,
+            until: last
+                .saturating_add(self.skew)
+                .try_into()
+                .unwrap_or(u32::MAX),
+        }
+    }
+
+    /// A token for `owner` and when it ends, in seconds. `now` is in seconds, too. A renewal names
+    /// the id of its `login`.
+    pub(super) fn issue(
+        &self,
+        owner: &Identified,
+        login: Option<u64>,
+        cluster: ClusterClaim,
+        now: u64,
+    ) -> Option<(String, u64)> {
+        let source_expiry = owner.token.and_then(|source| source.expiry);
+        let latest = source_expiry.map_or(u64::MAX, |micros| micros / 1_000_000);
         let claims = Claims {
             jti: uuid_v7(now)?,
             iss: self.issuer.clone(),
             aud: Audience::One(self.audience.clone()),
-            sub: user.id.to_string(),
-            user_created_at: Some(user.created_at),
-            login_proof: proof,
-            source_token: source.map(|mark| (mark.id, mark.expiry)),
-            access_generation: Some(access_generation),
+            sub: owner.account.id.to_string(),
+            user_created_at: Some(owner.account.created_at),
+            login_proof: owner.proof,
+            source_token: owner.token.map(|mark| (mark.id, mark.expiry)),
+            access_generation: Some(owner.access_generation),
+            login,
+            login_op: Some(owner.login_op),
+            cluster: Some(cluster),
             iat: now,
-            exp: now.saturating_add(life),
+            exp: now.saturating_add(self.life_seconds()).min(latest),
             nbf: now.saturating_add(self.not_before.as_secs()),
         };
         let head = Head {
@@ -321,6 +348,7 @@ impl Tokens {
 
 impl Claims {
     fn into_verified(self) -> Option<Verified> {
+        let session_tag = session_tag(&session_key(&self.jti));
         Some(Verified {
             issued: Issued {
                 user_id: self.sub.parse().ok()?,
@@ -331,12 +359,13 @@ impl Claims {
                 source: self
                     .source_token
                     .map(|(id, expiry)| TokenMark::new(id, expiry)),
-                session_tag: self
-                    .source_token
-                    .map_or(0, |_| session_tag(&session_key(&self.jti))),
+                session_tag,
+                expires: self.exp,
+                login: self.login.unwrap_or(session_tag),
+                login_op: self.login_op,
+                cluster: self.cluster,
             },
             jti: self.jti,
-            expires: self.exp,
         })
     }
 }
@@ -437,6 +466,21 @@ mod tests {
         "vctZ8llaO4ZrV-NYqsaIknXtqj8feGFjdaiOZ-YK4V4"
     );
 
+    fn issue(tokens: &Tokens) -> (String, u64) {
+        let owner = Identified {
+            account: crate::core::Account::new(7, 5),
+            expires: None,
+            freshness: biplane_metadata_plane::Freshness::Current,
+            proof: None,
+            token: None,
+            access_generation: 0,
+            login_op: 0,
+            is_renewable: true,
+        };
+        let cluster = ClusterClaim::new(biplane_wire::ClusterId(1), None);
+        tokens.issue(&owner, None, cluster, 1000).unwrap()
+    }
+
     fn config() -> Config {
         let mut config = Config::parse("").expect("no file is legal");
         config.cluster.enabled = true;
@@ -476,9 +520,7 @@ mod tests {
             let mut config = config();
             config.http.jwt.algorithm = algorithm.to_owned();
             let tokens = Tokens::new(&config).unwrap();
-            let (token, expires) = tokens
-                .issue(Account::new(7, 5), None, None, 0, 1000)
-                .unwrap();
+            let (token, expires) = issue(&tokens);
             assert_eq!(expires, 4600);
             assert_eq!(tokens.verify(&token, 1000).unwrap().issued.user_id, 7);
             for at in 0..token.len() {
@@ -522,9 +564,7 @@ mod tests {
             Tokens::new(&config).unwrap()
         });
         let accepts = |verifier: usize, issuer: usize| {
-            let (token, _) = rounds[issuer]
-                .issue(Account::new(7, 5), None, None, 0, 1000)
-                .unwrap();
+            let (token, _) = issue(&rounds[issuer]);
             rounds[verifier].verify(&token, 1000).is_some()
         };
         for round in 0..3 {

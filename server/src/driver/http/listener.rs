@@ -229,7 +229,11 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
     let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
     trace::end(span, &answer);
     let answer = web.with_view(answer);
-    write(web.config.cors.mark(&head, answer), conn, &on.client)
+    write(
+        web.config.cors.mark(&web.origins, &head, answer),
+        conn,
+        &on.client,
+    )
 }
 
 impl Connection {
@@ -266,7 +270,7 @@ impl Connection {
             if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
                 return Err(too_busy());
             }
-            let checked_at = caller.token.map(|_| Instant::now());
+            let checked_at = caller.bearer.token.map(|_| Instant::now());
             let (body, _memory) = self.body(head, limit, conn).await?;
             if checked_at.is_some_and(|time| time.elapsed() > TOKEN_CHECK_AGE_MAX) {
                 web.authenticate(head, endpoint).await?;
@@ -448,7 +452,7 @@ impl Web {
 
     /// Finds the route and authenticates the caller, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
-        if let Some(answer) = self.config.cors.preflight(head) {
+        if let Some(answer) = self.config.cors.preflight(&self.origins, head) {
             return Err(answer);
         }
         let (route, parameters) = match route::find(head.method, &head.path, self.metrics_path()) {

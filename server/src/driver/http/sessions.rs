@@ -168,7 +168,7 @@ impl Open {
         kind: Kind,
         body: &[u8],
     ) -> Option<Submitted> {
-        let input = ClientInput::Caller(address, caller.token, caller.access_generation);
+        let input = ClientInput::Caller(address, caller.bearer);
         let event = ClientEvent::Input(self.connection, input);
         self.events.send(event).await.then_some(())?;
         self.submit(kind, body).await
@@ -241,7 +241,10 @@ impl Web {
             return Ok(Arc::clone(open));
         }
         for _ in 0..ID_ATTEMPTS {
-            if let Some(open) = self.register(entry, address).await? {
+            let random = getrandom::u64().map_err(|_| Answer::no_answer())?;
+            // Without the highest bit it is no key of a 0.12 session.
+            let client = ClientId(u128::from(random >> 1) << 64 | u128::from(entry.tag));
+            if let Some(open) = self.register(entry.account, client, address).await? {
                 return Ok(Arc::clone(slot.insert(Arc::new(open))));
             }
         }
@@ -249,14 +252,12 @@ impl Web {
     }
 
     /// One attempt; `None` when the id belongs to another client.
-    async fn register(&self, entry: &Entry, address: SocketAddr) -> Result<Option<Open>, Answer> {
-        let mut random = [0; 8];
-        if getrandom::fill(&mut random).is_err() {
-            return Err(Answer::no_answer());
-        }
-        // Without the highest bit it is no key of a 0.12 session.
-        let client =
-            ClientId(u128::from(u64::from_le_bytes(random) >> 1) << 64 | u128::from(entry.tag));
+    pub(super) async fn register(
+        &self,
+        account: Account,
+        client: ClientId,
+        address: SocketAddr,
+    ) -> Result<Option<Open>, Answer> {
         let connection = self.next_connection();
         let (outbox, replies) = bounded(OUTBOX_CAPACITY);
         let event = ClientEvent::without_socket(
@@ -264,7 +265,7 @@ impl Web {
             address,
             outbox,
             &self.limits,
-            vec![ClientInput::LogInAs(entry.account, client)],
+            vec![ClientInput::LogInAs(account, client)],
         );
         if !self.events.send(event).await {
             return Err(Answer::no_answer());

@@ -211,13 +211,21 @@ impl Web {
         })
     }
 
-    /// Ends the session of a credential; the credential itself stays good.
-    pub(crate) async fn log_out(&self, caller: &Caller) -> Answer {
+    /// Ends the session of a credential. If that is a token of a node, its whole login ends.
+    ///
+    /// # Errors
+    /// 503 if the logout could not be recorded.
+    pub(crate) async fn log_out(&self, call: &Call, caller: &Caller) -> Result<Answer, Answer> {
+        if let Some(token) = &caller.issued {
+            let logout = self.tokens.logout(token, self.status.now_seconds());
+            let recording = self.register(caller.account, logout.client(), call.head.client);
+            recording.await?.ok_or_else(Answer::no_answer)?;
+        }
         // Dropping the last user of the entry closes its connection, which ends the session.
         if let Some(entry) = self.sessions.remove(caller) {
             let _turn = entry.turn.lock().await;
         }
-        Answer::empty(204)
+        Ok(Answer::empty(204))
     }
 }
 

@@ -212,6 +212,10 @@ pub(crate) fn of_config(error: &ConfigError) -> &'static str {
             "correct the file, one NAME=value a line, or check that this user can read it; \
              IGGY_ENV_PATH=/dev/null reads no file"
         }
+        ConfigError::Foreign { .. } => {
+            "if you trust the file, give its full path in IGGY_ENV_PATH for variables, or in \
+             IGGY_CONFIG_PATH for a configuration; /dev/null in either reads no file"
+        }
         ConfigError::Refused { .. } => CONFIGURATION,
         ConfigError::Rule { key, .. } if key.starts_with(encryption::SECTION) => encryption::ADVICE,
         ConfigError::Rule { .. } => "correct the command line or the configuration",

@@ -21,7 +21,9 @@ use super::questions::Questions;
 use super::read_turns::ReadTurns;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
-use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables, link_security};
+use crate::config::{
+    Config, Identity, KeyVariables, ListenerTls, Variables, link_security, refusal,
+};
 use crate::core::boot::{self, formats};
 use crate::core::root_checksums::RootChecksums;
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
@@ -31,6 +33,7 @@ use crate::driver::http::{HttpListener, Tokens, WebSetup};
 use crate::driver::limits::descriptors::Plan;
 use crate::driver::limits::{self, Limits};
 use crate::driver::net::hosts;
+use crate::driver::net::origins::Origins;
 use crate::driver::net::refusals::RefusalCounts;
 use crate::driver::net::tls::{
     ClientTls, HttpTlsFiles, ReplicaTls, TCP_KEYS, TlsError, WEBSOCKET_KEYS,
@@ -125,7 +128,8 @@ impl Node {
             // A reader that waits for the file never sees half of it.
             let temporary = path.with_extension("toml.tmp");
             let comment = KeyVariables::of(variables).to_comment()
-                + link_security::comment(variables).as_str();
+                + link_security::comment(variables).as_str()
+                + refusal::comment(variables).as_str();
             std::fs::write(&temporary, comment + config.effective_text().as_str())?;
             std::fs::rename(&temporary, &path)
         };
@@ -143,6 +147,7 @@ impl Node {
     /// # Errors
     /// [`BootError`] with one sentence for the operator.
     pub fn boot(mut settings: Settings) -> Result<(Self, StopHandle), BootError> {
+        settings.config.check_security()?;
         let identity = Arc::new(Identity::new(&settings.config, settings.replica_id)?);
         let descriptors = Plan::of_process(identity.roster.len())?;
         let security = Security {
@@ -323,6 +328,7 @@ impl Node {
         let setup = WebSetup {
             config: config.http.clone(),
             settings: config.web_settings(),
+            origins: Origins::of(config, &self.identity),
             identity: Arc::clone(&self.identity),
             roster: self.mesh.as_ref().map_or(Vec::new(), Mesh::peers),
             tokens: web.tokens,
@@ -419,7 +425,7 @@ impl UnboundListeners {
             let tls = tls(WEBSOCKET_KEYS, &section.tls)?;
             listeners.push(UnboundListener {
                 address: identity.websocket_listen_address(config)?,
-                kind: ListenerKind::websocket(tls, limits),
+                kind: ListenerKind::websocket(tls, limits, Origins::of(config, identity)),
             });
         }
         Ok(Self(listeners))

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use biplane_metadata_plane::RootUser;
@@ -16,13 +17,13 @@ use crate::core::boot::ROOT_FILE;
 use crate::core::root_checksums::RootChecksums;
 use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder;
-use crate::driver::storage::file_disk::FileView;
+use crate::driver::storage::file_disk::{FileView, create_durably, modes};
 
 const USERNAME: &str = "IGGY_ROOT_USERNAME";
 const PASSWORD: &str = "IGGY_ROOT_PASSWORD";
 const DEFAULT: &str = "iggy";
-/// The message of the one log line that holds a secret.
-pub(super) const GENERATED_PASSWORD: &str = "root user created with a random password";
+/// The file of the data folder in which the operator finds a generated password.
+const PASSWORD_FILE: &str = "root.password";
 
 /// Why there is no root user to boot with.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +47,9 @@ pub enum RootError {
          --with-default-root-credentials"
     )]
     Missing,
+    /// The `.env` file has changed a credential, so the operator would not know it.
+    #[error("{0}")]
+    Misread(String),
     /// The file cannot be read or written.
     #[error("the root user file {}: {source}", path.display())]
     File {
@@ -75,6 +79,7 @@ impl RootError {
                 "set both in the environment, equal on all nodes; they are needed at the first \
                  start only",
             ),
+            Self::Misread(_) => Ok("put the value in single quotes"),
             Self::File { source, .. } => Err(source),
             Self::Damaged { .. } => {
                 Ok("copy the file from another node of the cluster: all have the same root user")
@@ -142,12 +147,22 @@ pub(super) fn resolve(
     if folder.join("metadata/journal.wal").exists() {
         warn!("{ROOT_FILE} is missing; unless a snapshot has the root user, it is created anew");
     }
+    let mut doubts = [USERNAME, PASSWORD].into_iter();
+    if let Some(doubt) = doubts.find_map(|name| variables.doubt_about(name)) {
+        return Err(RootError::Misread(doubt.to_owned()));
+    }
     let (username, password) = match given {
         Some(pair) => pair,
         None if clustered => return Err(RootError::Missing),
         None => {
             let password = random_password().ok_or(RootError::Hash)?;
-            warn!(username = DEFAULT, %password, "{GENERATED_PASSWORD}");
+            let file = folder.join(PASSWORD_FILE);
+            write(&file, &password)?;
+            warn!(
+                username = DEFAULT,
+                path = %file.display(),
+                "root's password was generated; store it safely, and delete this file"
+            );
             (DEFAULT.to_owned(), password)
         }
     };
@@ -158,7 +173,7 @@ pub(super) fn resolve(
         username,
         password_hash,
     };
-    write(&path, &root)?;
+    write(&path, &format!("{}\n{}", root.username, root.password_hash))?;
     info!(username = %root.username, "root user created");
     Ok(root)
 }
@@ -218,17 +233,25 @@ fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
 }
 
 /// Writes a temporary file, syncs it and renames it, so that a crash leaves no partial file.
-fn write(path: &Path, root: &RootUser) -> Result<(), RootError> {
+fn write(path: &Path, text: &str) -> Result<(), RootError> {
     let failed = |source| RootError::File {
         path: path.to_owned(),
         source,
     };
     let folder = path.parent().unwrap_or(Path::new("."));
-    crate::driver::storage::file_disk::create_durably(folder).map_err(failed)?;
-    let temporary = path.with_extension("user.tmp");
+    create_durably(folder, modes::DATA).map_err(failed)?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
     let store = || -> io::Result<()> {
-        let mut file = fs::File::create(&temporary)?;
-        writeln!(file, "{}\n{}", root.username, root.password_hash)?;
+        // A file that is left over would keep its mode.
+        let _ = fs::remove_file(&temporary);
+        let mut options = fs::File::options();
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        writeln!(file, "{text}")?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
         fs::File::open(folder)?.sync_all()

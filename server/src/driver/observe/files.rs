@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::config::Logging;
-use crate::driver::storage::file_disk::create_durably;
 use crate::driver::storage::file_disk::space::Headroom;
+use crate::driver::storage::file_disk::{create_durably, modes};
 
 /// The file being written.
 const NAME: &str = "iggy-server.log";
@@ -84,7 +84,7 @@ impl LogFiles {
         let failed = |error: io::Error| {
             format!("configuration key logging.path: {folder} cannot be written: {error}")
         };
-        create_durably(&self.folder).map_err(failed)?;
+        create_durably(&self.folder, modes::ORDINARY).map_err(failed)?;
         let now = SystemTime::now();
         let mut state = State {
             current: None,

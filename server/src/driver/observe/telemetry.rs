@@ -83,9 +83,7 @@ fn start_logs(url: String, resource: Resource) -> Result<Exporter, ExporterBuild
         .with_resource(resource)
         .with_batch_exporter(exporter)
         .build();
-    // The line with a generated root password is for the operator of this host alone.
-    let layer = OpenTelemetryTracingBridge::new(&provider)
-        .with_filter(filter_fn(|it| it.fields().field("password").is_none()));
+    let layer = OpenTelemetryTracingBridge::new(&provider);
     let flush = Box::new(move || drop(provider.force_flush()));
     LOGS.get_or_init(|| Signal { collector, flush });
     Ok(layer.boxed())

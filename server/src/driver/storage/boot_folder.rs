@@ -189,7 +189,7 @@ impl WriteFiles for Stored<'_> {
             DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => sync(&path),
             DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
             DiskOp::Rename { to, .. } => fs::rename(path, self.0.real(to)),
-            DiskOp::CreateDirs { .. } => create_durably(&path),
+            DiskOp::CreateDirs { .. } => create_durably(&path, super::file_disk::modes::DATA),
             DiskOp::Remove { .. } => absent_is_fine(fs::remove_file(path)),
             DiskOp::RemoveTree { .. } => absent_is_fine(remove_tree::run(&path, sync)),
             DiskOp::Read { .. } => Err(io::ErrorKind::Unsupported.into()),

@@ -12,6 +12,7 @@ mod folder_watch;
 mod handles;
 mod inventory;
 mod location;
+pub(crate) mod modes;
 mod new_folders;
 mod page_cache;
 mod pieces;
@@ -104,7 +105,8 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Creates the folder when it is missing and takes it for this process alone.
+    /// Creates the folder when it is missing, closes it to other users, and takes it for this
+    /// process alone.
     ///
     /// # Errors
     /// [`FolderError`] with a sentence for the operator.
@@ -113,7 +115,9 @@ impl DataFolder {
             path: root.to_owned(),
             source,
         };
-        create_durably(root).map_err(unusable)?;
+        let parent = root.parent().filter(|it| !it.as_os_str().is_empty());
+        create_durably(parent.unwrap_or(Path::new(".")), modes::ORDINARY).map_err(unusable)?;
+        create_durably(root, modes::ROOT).map_err(unusable)?;
         let root = fs::canonicalize(root).map_err(unusable)?;
         let lock = OpenOptions::new()
             .create(true)
@@ -129,6 +133,7 @@ impl DataFolder {
                     let _ = parent.sync_all();
                 }
                 space::release_if_full(&root);
+                modes::close_to_others(&root);
                 let systems = Arc::new(FileSystems::of(&root));
                 Ok(Self {
                     location: Arc::new(Location::following(&root)),
@@ -175,9 +180,9 @@ impl DataFolder {
 }
 
 /// Creates a directory and its missing ancestors, and syncs the parent of each.
-pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
+pub(crate) fn create_durably(path: &Path, mode: u32) -> io::Result<()> {
     let sync = |parent: &Path| File::open(parent)?.sync_all();
-    new_folders::create_dirs(&std::path::absolute(path)?, sync)
+    new_folders::create_dirs(&std::path::absolute(path)?, mode, sync)
 }
 
 /// Which replica the disk belongs to.

@@ -13,6 +13,7 @@ use biplane_wire::{
 
 use super::BenchError;
 use super::transport::{Protocol, Transport};
+use crate::tools::connect::ClearText;
 use crate::tools::connect::Error;
 use crate::tools::connect::link::{self, Client, Link};
 
@@ -54,6 +55,10 @@ impl Connection {
         address: SocketAddr,
         credentials: &[u8],
     ) -> Result<Self, BenchError> {
+        if transport.tls.is_none() {
+            let allowed = ClearText::new(false).check(address, "For TLS, pass --cert-file");
+            allowed.map_err(|error| BenchError::Options(error.to_string()))?;
+        }
         let unreachable = |source| BenchError::Connect { address, source };
         let stream = link::connect(address).map_err(unreachable)?;
         let socket = stream.as_raw_fd();

@@ -60,15 +60,15 @@ pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
         }
     };
     let profile = Profile {
+        name: name.clone(),
+        identity: cluster.list().identity.clone(),
         addresses: settings.addresses.iter().map(ToString::to_string).collect(),
         cert_file,
         token,
         token_name,
         other_nodes,
     };
-    let path = profile
-        .save(&name)
-        .inspect_err(|_| drop(revoke(&profile)))?;
+    let path = profile.save().inspect_err(|_| drop(revoke(&profile)))?;
     if named.is_none() && name != Profile::in_use() {
         Profile::choose(&name)?;
     }
@@ -125,8 +125,7 @@ pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
     };
     let name = access.profile_name().unwrap_or_else(Profile::in_use);
     let profile = Profile::load(&name)?.ok_or_else(|| format!("there is no profile {name:?}"))?;
-    let path = Profile::path(&name)?;
-    std::fs::remove_file(&path).at(&path)?;
+    profile.delete()?;
     revoke(&profile).map_err(|error| format!("the profile is deleted, but {error}"))?;
     if args.json {
         println!(

@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 use super::topic_address::{explain_managed, segment};
 use super::{Common, values};
+use crate::tools::connect::home::variable;
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::names::{Intent, Numbers, Target};
 use crate::tools::status::table::{items, word};
 use crate::tools::status::usage::table;
-use crate::tools::terminal::Consent;
+use crate::tools::terminal::{self, Consent};
 use crate::tools::words;
 
 const TOKENS: &str = "/personal-access-tokens";
@@ -19,6 +20,8 @@ const TOO_MANY_TOKENS: &str = "you have as many tokens as a user may have \
     `biplane token delete NAME` frees one; both take --address and --username without a login. \
     Each `biplane login` leaves a token named login-..., until it expires or `biplane logout` \
     deletes it. A script can use one token for all its runs, in BIPLANE_TOKEN";
+const OUTLIVES_LOGIN: &str = "a new token cannot outlast the token with which this command logs \
+    in. Choose a shorter --expiry, or pass --username and --password";
 
 #[derive(Subcommand)]
 pub(super) enum TokenCommand {
@@ -35,7 +38,7 @@ pub(super) struct CreateArgs {
     /// Its name, of 3 to 30 bytes
     #[arg(value_parser = token_name)]
     name: String,
-    /// How long it lasts, such as 90d
+    /// How long it lasts, such as 90d. To outlast the token of a profile, it needs your password
     #[arg(long, value_name = "TIME", default_value = "forever", value_parser = values::duration)]
     expiry: u64,
     #[command(flatten)]
@@ -172,6 +175,30 @@ pub(super) fn create(cluster: &Cluster, name: &str, expiry: u64) -> Outcome<Stri
     }
 }
 
+/// Connects as the user of a profile whose token expires too soon for a new one, which the cluster
+/// has answered with `refusal`.
+fn log_in_with_password(cluster: &Cluster, common: &Common, refusal: Error) -> Outcome<Cluster> {
+    if cluster.has_password() {
+        return Err(refusal);
+    }
+    if !cluster.uses_profile() {
+        return Err(OUTLIVES_LOGIN.into());
+    }
+    let username = word(&cluster.read("/users/me")?["username"]);
+    let prompt = format!("The new token outlasts the profile's. Password of {username}: ");
+    let given = common.access.password.clone();
+    let password = given
+        .or_else(|| {
+            common
+                .access
+                .profile
+                .is_none()
+                .then(|| variable("BIPLANE_PASSWORD"))?
+        })
+        .or_else(|| terminal::ask_secret(&prompt));
+    cluster.connect_as(&username, &password.ok_or(OUTLIVES_LOGIN)?)
+}
+
 /// Deletes the token with which the command has logged in.
 pub(super) fn delete(cluster: &Cluster, name: &str) -> Outcome<()> {
     delete_from(cluster, TOKENS, name, true)
@@ -198,7 +225,17 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
             expiry,
             common,
         }) => {
-            let token = create(&common.connect()?, &name, expiry)?;
+            let cluster = common.connect()?;
+            let token = match create(&cluster, &name, expiry) {
+                Err(error) if error.code() == Some(ErrorCode::InvalidPersonalAccessTokenExpiry) => {
+                    create(
+                        &log_in_with_password(&cluster, &common, error)?,
+                        &name,
+                        expiry,
+                    )?
+                }
+                created => created?,
+            };
             common.show(&json!({ "name": name, "token": token }), || token.clone());
         }
         TokenCommand::List(owner) => {

@@ -8,7 +8,9 @@ use biplane_wire::{Codec as _, Name, Text8, Text32};
 
 use super::address::Scheme;
 use super::home::{DevAddressFile, Profile, variable};
-use super::{Address, Error, OtherNodes, Outcome};
+use super::stored_login::StoredLogin;
+use super::{Address, ClearText, Error, OtherNodes, Outcome};
+use crate::config::is_loopback;
 use crate::tools::terminal;
 
 const HEADING: &str = "Connection";
@@ -19,7 +21,8 @@ const DEV_LOGIN: &str = "iggy";
 // clap's to read, because `--profile` overrules them.
 #[derive(Clone, Default, clap::Args)]
 pub(in crate::tools) struct Access {
-    /// HTTP address or URL of any node; several with commas [env: BIPLANE_ADDRESS] [default: a
+    /// HTTP address or URL of any node; several with commas. Without TLS, another host needs
+    /// http:// [env: BIPLANE_ADDRESS] [default: a
     /// running `biplane dev` or the profile in use, else 127.0.0.1:3000]
     #[arg(long, value_delimiter = ',', help_heading = HEADING)]
     pub(in crate::tools) address: Vec<Address>,
@@ -83,8 +86,9 @@ pub(in crate::tools) struct Settings {
     pub(super) other_nodes: OtherNodes,
     /// The cluster is a running `biplane dev`, whose nodes may not listen yet.
     pub(super) is_dev: bool,
-    /// The token is that of a profile.
-    pub(super) is_from_profile: bool,
+    /// Present if the token is that of a profile.
+    pub(super) stored_login: Option<StoredLogin>,
+    pub(super) clear_text: ClearText,
 }
 
 impl Access {
@@ -139,6 +143,7 @@ impl Access {
         access.cert_file = access.cert_file.or_else(|| profile.cert_file.clone());
         Ok(Settings {
             other_nodes: profile.other_nodes.clone(),
+            clear_text: clear_text(&access.address, &access.address),
             ..access.resolve(Kept::Nothing)?
         })
     }
@@ -177,12 +182,18 @@ impl Access {
             }
             Kept::Default | Kept::Nothing => None,
         };
-        let is_from_profile = profile.is_some() && self.username.is_none() && self.token.is_none();
+        let takes_its_token = self.username.is_none() && self.token.is_none();
+        let stored_login = profile
+            .as_ref()
+            .filter(|_| takes_its_token)
+            .map(StoredLogin::of);
+        let mut stored = Vec::new();
         let mut other_nodes = OtherNodes::default();
         if let Some(profile) = profile {
             if self.address.is_empty() {
                 other_nodes.clone_from(&profile.other_nodes);
             }
+            stored = parsed(&profile.addresses)?;
             self.complete_from(profile)?;
         }
         if self.address.is_empty() {
@@ -191,11 +202,12 @@ impl Access {
         let is_dev = devs.iter().any(|dev| self.is_within(dev));
         Ok(Settings {
             credential: self.credential(is_dev)?,
+            clear_text: clear_text(&self.address, &stored),
             addresses: self.address,
             cert_file: self.cert_file,
             other_nodes,
             is_dev,
-            is_from_profile,
+            stored_login,
         })
     }
 
@@ -264,6 +276,14 @@ fn is_among(given: &[Address], known: &[Address]) -> bool {
         .all(|address| known.iter().any(|it| it.is_at(address)))
 }
 
+/// A user agrees to clear text by typing `http://`, or has done so by a login at another host, whose
+/// addresses are `stored` in a profile.
+fn clear_text(given: &[Address], stored: &[Address]) -> ClearText {
+    let is_typed = given.iter().any(|it| it.scheme == Some(Scheme::Http));
+    let is_stored = is_among(given, stored) && stored.iter().any(|it| !is_loopback(&it.host));
+    ClearText::new(is_typed || is_stored)
+}
+
 /// The addresses of the one running `biplane dev`, or none.
 fn only_dev(devs: &[Vec<Address>]) -> Outcome<Vec<Address>> {
     if devs.len() > 1 {
@@ -292,13 +312,15 @@ fn refuse_profile_of_other_cluster(dev: &[Address]) -> Outcome<()> {
 
 impl Settings {
     pub(in crate::tools) fn of_profile(profile: &Profile) -> Outcome<Self> {
+        let addresses = parsed(&profile.addresses)?;
         Ok(Self {
-            addresses: parsed(&profile.addresses)?,
+            clear_text: clear_text(&addresses, &addresses),
+            addresses,
             cert_file: profile.cert_file.clone(),
             credential: Credential::Token(profile.token.clone()),
             other_nodes: profile.other_nodes.clone(),
             is_dev: false,
-            is_from_profile: true,
+            stored_login: Some(StoredLogin::of(profile)),
         })
     }
 
@@ -325,12 +347,13 @@ impl Settings {
         cert_file: Option<PathBuf>,
     ) -> Outcome<Self> {
         Ok(Self {
+            clear_text: clear_text(&addresses, &[]),
             addresses,
             cert_file,
             credential: Self::source_credential()?,
             other_nodes: OtherNodes::default(),
             is_dev: false,
-            is_from_profile: false,
+            stored_login: None,
         })
     }
 

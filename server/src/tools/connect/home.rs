@@ -4,12 +4,12 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Address, OtherNodes, Outcome};
-use crate::tools::files::{self, At as _, Lock};
+use crate::tools::files::{self, At as _, Lock, Owner};
 
 /// The profile that is used where none is named or chosen.
 pub(in crate::tools) const DEFAULT_PROFILE: &str = "default";
@@ -17,7 +17,7 @@ pub(in crate::tools) const DEFAULT_PROFILE: &str = "default";
 const IN_USE: &str = "profile-in-use";
 
 /// The value of a variable that is set and not empty.
-pub(super) fn variable(name: &str) -> Option<String> {
+pub(in crate::tools) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
@@ -33,6 +33,8 @@ fn folder() -> Outcome<PathBuf> {
 /// A cluster, and a token for it.
 #[derive(Serialize, Deserialize)]
 pub(in crate::tools) struct Profile {
+    #[serde(skip)]
+    pub(in crate::tools) name: String,
     pub(in crate::tools) addresses: Vec<String>,
     pub(in crate::tools) cert_file: Option<PathBuf>,
     pub(in crate::tools) token: String,
@@ -41,6 +43,9 @@ pub(in crate::tools) struct Profile {
     /// Builds up to 0.6.0 neither write nor read this field.
     #[serde(default)]
     pub(in crate::tools) other_nodes: OtherNodes,
+    /// The cluster's identity at the login. Builds up to 0.7.0 neither write nor read it.
+    #[serde(default)]
+    pub(in crate::tools) identity: Option<String>,
 }
 
 impl Profile {
@@ -61,7 +66,10 @@ impl Profile {
         // The parser's message could quote the token.
         let profile = serde_json::from_slice::<Self>(&bytes).ok();
         match profile.filter(|it| !it.addresses.is_empty()) {
-            Some(profile) => Ok(Some(profile)),
+            Some(profile) => Ok(Some(Self {
+                name: name.to_owned(),
+                ..profile
+            })),
             None => Err(format!("{} is no profile: delete it and log in", path.display()).into()),
         }
     }
@@ -102,15 +110,44 @@ impl Profile {
     }
 
     /// Only the owner may read the file.
-    pub(in crate::tools) fn save(&self, name: &str) -> Outcome<PathBuf> {
-        let path = Self::path(name)?;
+    pub(in crate::tools) fn save(&self) -> Outcome<PathBuf> {
+        let path = Self::path(&self.name)?;
         files::create_dirs(files::parent(&path))?;
-        let text = serde_json::to_vec_pretty(self).map_err(|error| error.to_string())?;
-        // A file that is left over would keep its mode.
-        let _ = fs::remove_file(path.with_extension("tmp"));
-        files::replace(&path, &text)?;
+        let _lock = lock_folder_of(&path)?;
+        self.write(&path, Owner::Process)?;
         Ok(path)
     }
+
+    pub(in crate::tools) fn delete(&self) -> Outcome<()> {
+        let path = Self::path(&self.name)?;
+        let _lock = lock_folder_of(&path)?;
+        Ok(fs::remove_file(&path).at(&path)?)
+    }
+
+    /// Stores the identity, unless another login has replaced `token` meanwhile.
+    pub(super) fn add_identity(name: &str, token: &str, identity: &str) -> Outcome<()> {
+        let path = Self::path(name)?;
+        let _lock = lock_folder_of(&path)?;
+        let Some(mut profile) = Self::load(name)?.filter(|it| it.token == token) else {
+            return Ok(());
+        };
+        profile.identity = Some(identity.to_owned());
+        profile.write(&path, Owner::of(&path)?)
+    }
+
+    fn write(&self, path: &Path, owner: Owner) -> Outcome<()> {
+        let text = serde_json::to_vec_pretty(self).map_err(|error| error.to_string())?;
+        Ok(owner.replace(path, &text)?)
+    }
+}
+
+/// Lets one command at a time change the profiles, since any command may add an identity.
+fn lock_folder_of(profile: &Path) -> Outcome<fs::File> {
+    let path = files::parent(profile);
+    let folder = fs::File::open(path).at(path)?;
+    // NFS cannot lock a folder, and a home there must still work.
+    let _ = folder.lock();
+    Ok(folder)
 }
 
 /// The file that says where a `biplane dev` listens. It counts only while it is locked, so that no

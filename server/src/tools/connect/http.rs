@@ -15,7 +15,8 @@ use serde_json::json;
 use super::address::Given;
 use super::balancers::{Balancers, RetryBudget};
 use super::error::Silence;
-use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
+use super::stored_login::StoredLogin;
+use super::{ClearText, Credential, Error, Outcome, Settings, frozen, parsed, random};
 use crate::driver::http::{Opening, PeerOutcome, PeerRequest, Peers};
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime;
@@ -86,7 +87,8 @@ pub(super) struct HttpClient {
     pub(super) has_tls: bool,
     trust: OnceLock<Arc<ClientConfig>>,
     credential: Credential,
-    is_from_profile: bool,
+    stored_login: Option<StoredLogin>,
+    clear_text: ClearText,
     /// The token from the login at each address. Nodes without a common key refuse each other's
     /// tokens.
     tokens: Mutex<HashMap<SocketAddr, String>>,
@@ -116,7 +118,8 @@ impl HttpClient {
                 .map(Arc::new)
                 .map_or_else(OnceLock::new, OnceLock::from),
             credential: settings.credential.clone(),
-            is_from_profile: settings.is_from_profile,
+            stored_login: settings.stored_login.clone(),
+            clear_text: settings.clear_text,
             tokens: Mutex::default(),
             names: Mutex::default(),
             identity: OnceLock::new(),
@@ -252,7 +255,7 @@ impl HttpClient {
             }) = &mut answer
             {
                 reason.push_str(". The token has expired, was deleted, or is not of this cluster");
-                if self.is_from_profile {
+                if self.stored_login.is_some() {
                     reason.push_str(". Log in again with `biplane login`");
                 }
             }
@@ -356,6 +359,11 @@ impl HttpClient {
         request: Request<'_>,
         token: Option<&str>,
     ) -> Outcome<(u16, Vec<u8>)> {
+        // The body of a login has the password.
+        if token.is_some() || !request.body.is_empty() {
+            self.check_privacy(address)?;
+            self.check_identity(address).await?;
+        }
         for _ in (1..self.token_attempts(address)).filter(|_| token.is_some()) {
             match self
                 .exchange_with_live_node(address, request, token)
@@ -366,6 +374,26 @@ impl HttpClient {
             }
         }
         self.exchange_with_live_node(address, request, token).await
+    }
+
+    /// Fails if no credential may go to `address`.
+    pub(super) fn check_privacy(&self, address: SocketAddr) -> Outcome<()> {
+        if self.has_tls {
+            return Ok(());
+        }
+        let remedy = "For TLS, write https://HOST:PORT or pass a certificate file; to do without, \
+                      write http://HOST:PORT";
+        self.clear_text.check(address, remedy)
+    }
+
+    async fn check_identity(&self, address: SocketAddr) -> Outcome<()> {
+        let login = self.stored_login.as_ref();
+        let Some(login) = login.filter(|it| !self.has_tls && it.must_check(address)) else {
+            return Ok(());
+        };
+        let request = Request::get("/health/node");
+        let (status, body) = self.exchange_with_live_node(address, request, None).await?;
+        login.check(address, status, &body)
     }
 
     /// Repeats a request that a load balancer may have given to a dead node, if that is safe.

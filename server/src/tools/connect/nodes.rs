@@ -65,6 +65,14 @@ impl Cluster {
                 // The nodes' own addresses can be checked now.
                 self.known.lock().paths.clear();
             }
+            if let Some((login, identity)) = self
+                .settings
+                .stored_login
+                .as_ref()
+                .zip(list.identity.as_ref())
+            {
+                login.learn(identity);
+            }
             let is_current = list.current;
             let answering = list.nodes.iter().find(|node| node.replica_id == list.node);
             let is_own = list.nodes.len() == 1
@@ -424,7 +432,7 @@ impl Cluster {
     }
 
     async fn is_at(&self, node: &Node, address: SocketAddr) -> bool {
-        if self.web.balancers.has(address) {
+        if self.web.balancers.has(address) || self.web.check_privacy(address).is_err() {
             return false;
         }
         let is_given = self.seeds().contains(&address);

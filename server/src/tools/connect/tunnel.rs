@@ -150,6 +150,10 @@ impl Cluster {
             .identity
             .get()
             .ok_or_else(|| Error::NoAnswer(Silence::at([address])))?;
+        if !self.list().tcp_tls {
+            let remedy = "Turn on tcp.tls at the nodes";
+            self.settings.clear_text.check(address, remedy)?;
+        }
         let dial = |name| {
             let stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
             if self.list().tcp_tls {

@@ -43,6 +43,8 @@ pub(in crate::core) enum Feature {
     LargePrepares,
     /// A purge keeps the numbering of a partition with consumers. An older backup would restart it.
     KeptNumbering,
+    /// An HTTP token must name its cluster, which the tokens of an older node do not.
+    NamedTokens,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -79,7 +81,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 22] = [
+    pub(super) const ALL: [Self; 23] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -96,6 +98,7 @@ impl Feature {
         Self::Compression,
         Self::LargePrepares,
         Self::KeptNumbering,
+        Self::NamedTokens,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -135,6 +138,7 @@ impl Feature {
             Self::Compression      => ("compression", Requirement::Level(Level::COMPRESSION)),
             Self::LargePrepares    => ("large prepares",       Requirement::Level(Level(6))),
             Self::KeptNumbering    => ("kept numbering",       Requirement::Level(Level(6))),
+            Self::NamedTokens      => ("named tokens",         Requirement::Level(Level(6))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

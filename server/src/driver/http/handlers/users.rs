@@ -23,7 +23,8 @@ use super::options::{OptionValues, Purpose};
 use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
 use crate::core::audit::logins::PresentedCredential;
-use crate::core::{Credential, END_ACCESS};
+use crate::core::cluster_identity::ClusterClaim;
+use crate::core::{Credential, END_ACCESS, Identified};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::ask::Kind;
@@ -172,10 +173,19 @@ impl Web {
             return Err(Answer::no_answer());
         }
         let shown = PresentedCredential::of(&credential);
-        let is_renewal = matches!(credential, Credential::Issued(_));
-        let owner = match self.identify(credential).await {
+        let login = match &credential {
+            Credential::Issued(renewed) => Some(renewed.login),
+            _ => None,
+        };
+        let owner = self.identify(credential).await;
+        let renewable = |it: Identified| {
+            it.is_renewable
+                .then_some(it)
+                .ok_or(ErrorCode::Unauthenticated)
+        };
+        let owner = match owner.and_then(renewable) {
             // A renewal has no password that a later check could compare with current metadata.
-            Ok(owner) if is_renewal && owner.freshness != Freshness::Current => {
+            Ok(owner) if login.is_some() && owner.freshness != Freshness::Current => {
                 return Err(Answer::no_answer());
             }
             Ok(owner) => owner,
@@ -185,13 +195,9 @@ impl Web {
                 return Err(Answer::error(code));
             }
         };
-        let issued = self.tokens.issue(
-            owner.account,
-            owner.proof,
-            owner.token,
-            owner.access_generation,
-            self.status.now_seconds(),
-        );
+        let cluster = ClusterClaim::new(self.identity.cluster, *self.status.cluster.lock());
+        let now = self.status.now_seconds();
+        let issued = self.tokens.issue(&owner, login, cluster, now);
         let (token, expiry) = issued.ok_or_else(|| Answer::error(ErrorCode::CannotGenerateJwt))?;
         Ok(Answer::json(&IdentityJson {
             user_id: owner.account.id,
@@ -402,7 +408,16 @@ impl Web {
             name: name(&body.name, ErrorCode::InvalidPersonalAccessTokenName)?,
             expiry: body.expiry,
         });
-        let payload = self.write(call, caller, &request).await?;
+        let too_long = ErrorCode::InvalidPersonalAccessTokenExpiry;
+        let explain = |refusal: Answer| {
+            if refusal.body != Answer::error(too_long).body {
+                return refusal;
+            }
+            let rule = "must end before the token of this request does; a login with a password \
+                        sets no limit";
+            refusal.about("expiry", rule)
+        };
+        let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let raw: RawPersonalAccessToken<'_> = decode(&payload)?;
         Ok(Answer::json(&json!({ "token": raw.token.as_str() })))
     }

@@ -12,8 +12,10 @@ use zip::{CompressionMethod, ZipWriter};
 
 use super::Shown;
 use super::facts::Host;
-use crate::driver::node::root::GENERATED_PASSWORD;
 
+/// The message with which 0.7.0 and older releases have logged a password. Their lines may still be
+/// in the log file.
+const GENERATED_PASSWORD: &str = "root user created with a random password";
 /// Bytes of the log file that go into an archive.
 const LOG_BYTES_MAX: u64 = 4 << 20;
 /// Files listed of the data folder.

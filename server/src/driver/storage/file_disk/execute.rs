@@ -319,7 +319,9 @@ impl Worker {
                 files.handles.close_all();
             }
             DiskOp::CreateDirs { path } => {
-                create_dirs(&files.real(path), |parent| files.sync_dir(parent, of))?;
+                create_dirs(&files.real(path), super::modes::DATA, |parent| {
+                    files.sync_dir(parent, of)
+                })?;
             }
             DiskOp::SyncDir { path } => files.sync_dir(&files.real(path), of)?,
         }

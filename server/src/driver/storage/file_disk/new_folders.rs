@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -26,7 +27,7 @@ pub(super) struct NewFolders {
 
 impl NewFolders {
     /// Creates a folder and its ancestors without a sync. Call it once for each value.
-    pub(super) fn make(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn make(&mut self, path: &Path, mode: u32) -> io::Result<()> {
         let missing = path.ancestors().take_while(|ancestor| !ancestor.is_dir());
         self.unsynced.extend(missing.map(Path::to_owned));
         self.made = self.unsynced.len();
@@ -39,7 +40,7 @@ impl NewFolders {
             listed.extend(self.unsynced.iter().cloned());
         }
         for folder in self.unsynced[..self.made].iter().rev() {
-            match fs::create_dir(folder) {
+            match fs::DirBuilder::new().mode(mode).create(folder) {
                 Err(error) if !folder.is_dir() => return Err(error),
                 _ => {}
             }
@@ -75,9 +76,13 @@ impl Drop for NewFolders {
 }
 
 /// Creates a folder and its ancestors, durably.
-pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn create_dirs(
+    path: &Path,
+    mode: u32,
+    sync: impl Fn(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     let mut folders = NewFolders::default();
-    let result = folders.make(path).and_then(|()| folders.sync(sync));
+    let result = folders.make(path, mode).and_then(|()| folders.sync(sync));
     result.inspect_err(|_| folders.undo())
 }
 
@@ -97,11 +102,11 @@ mod tests {
                 synced.borrow_mut().push(parent.to_owned());
                 Ok(())
             };
-            create_dirs(&root.join(path), sync).expect("all is well");
+            create_dirs(&root.join(path), 0o700, sync).expect("all is well");
             synced.into_inner()
         };
         let mut other = NewFolders::default();
-        other.make(&root.join("a/b")).expect("all is well");
+        other.make(&root.join("a/b"), 0o700).expect("all is well");
         assert_eq!(synced_by("a/c"), [root.join("a"), root.to_owned()]);
         drop(other);
         assert_eq!(synced_by("a/d"), [root.join("a")]);
@@ -120,7 +125,7 @@ mod tests {
                     _ => Ok(()),
                 }
             };
-            create_dirs(&path, sync).expect_err("a sync fails");
+            create_dirs(&path, 0o700, sync).expect_err("a sync fails");
             assert!(!root.path().join("a").exists(), "call {failing}");
         }
         let synced = Cell::new(0);
@@ -128,8 +133,8 @@ mod tests {
             synced.set(synced.get() + 1);
             Ok(())
         };
-        create_dirs(&path, sync).expect("all is well");
-        create_dirs(&path, sync).expect("nothing to do");
+        create_dirs(&path, 0o700, sync).expect("all is well");
+        create_dirs(&path, 0o700, sync).expect("nothing to do");
         assert!(root.path().join("a/b/c").is_dir());
         assert_eq!(synced.get(), 3);
     }

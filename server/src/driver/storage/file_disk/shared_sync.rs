@@ -125,7 +125,7 @@ fn stage(request: &DiskRequest, made: &mut NewFolders, worker: &mut Worker) -> i
                 .metadata()?
                 .dev());
         }
-        DiskOp::CreateDirs { .. } => made.make(&place)?,
+        DiskOp::CreateDirs { .. } => made.make(&place, super::modes::DATA)?,
         DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => {}
         _ => return Err(io::ErrorKind::Unsupported.into()),
     }

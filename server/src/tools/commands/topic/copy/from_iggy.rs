@@ -29,7 +29,7 @@ use super::source::{self, Amount, Bounds, Partition, READERS_MAX, Reader, Source
 use crate::driver::net::hosts::parse_address;
 use crate::tools::commands::topic_address::FAILOVER_TIMEOUT;
 use crate::tools::connect::link::{self, Client, Link};
-use crate::tools::connect::{Error, Outcome};
+use crate::tools::connect::{ClearText, Error, Outcome};
 use crate::tools::names::{Kind, Resolver};
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -53,6 +53,9 @@ impl Server {
     fn log_in(&self) -> Outcome<Link> {
         let broken = |why: String| Error::Broken(std::io::Error::other(why));
         let address = parse_address(&self.address).map_err(broken)?;
+        if self.tls.is_none() {
+            ClearText::new(false).check(address, "For TLS, pass --from-cert-file")?;
+        }
         let stream = link::dial(address, self.tls.clone(), ANSWER_LIMIT)
             .map_err(|error| broken(format!("{address}: {error}")))?;
         let client = Client::new("biplane", ProtocolVersion::CURRENT)?;
