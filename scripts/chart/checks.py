@@ -1,21 +1,27 @@
 """What scripts/check-chart checks. Arguments: the binary, and the names of some checks or none."""
 
 import base64
+import json
 import os
 import re
 import shlex
 import signal
+import ssl
+import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from string import Template
+from urllib.parse import urlsplit
 
 from control_plane import (
     ControlPlane,
     Failure,
+    Http,
     Json,
     expect,
     free_port,
@@ -46,6 +52,8 @@ NO_AUTH = "auth.rootPassword=,auth.sharedSecret="
 AUTH = {"root-username": "iggy", "root-password": PASSWORD, "shared-secret": SHARED_SECRET}
 KEY_DIFFERS = "holds the encryption key"
 SECRET_DIFFERS = "the shared secret differs"
+NOT_WAIVED = "set insecureNetwork=true"
+WAIVER_VARIABLE = "IGGY_NODE_INSECURE_NETWORK"
 KEY_DROPPED = "a previous encryption key that the values lack"
 
 
@@ -292,8 +300,10 @@ def released_chart(release: Release) -> None:
 
     # The reused values lack all defaults of the backup. No pod runs after this.
     release.upgrade("backup.enabled=true,backup.destination=s3://bucket", values="--reuse-values")
-    job = release.get("cronjobs/biplane-backup", "batch")["spec"]["jobTemplate"]["spec"]
-    expect("--keep=14" in job["template"]["spec"]["containers"][0]["args"], "no default is used")
+    job = release.get("cronjobs/biplane-backup", "batch")["spec"]
+    expect(job["schedule"] == "0 3 * * *", "no default is used")
+    [container] = job["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    expect(container["args"] == ["s3://bucket"], f"the backup runs with {container['args']}")
 
 
 def last_chart(release: Release) -> None:
@@ -307,6 +317,84 @@ def last_chart(release: Release) -> None:
     release.expect_message()
     release.helm("rollback", "biplane", "1")
     release.roll_out()
+    release.expect_message()
+
+
+def init(release: Release, *words: str) -> None:
+    """Runs `biplane init` in the folder of this check."""
+    folder = release.kubelet.folder
+    command = [str(folder / "bin/biplane"), "init", *words]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    expect(done.returncode == 0, f"init fails: {done.stderr}")
+
+
+def init_secrets(release: Release) -> None:
+    """The certificate also names the addresses that stand for the pods' names."""
+    names = ",".join(release.kubelet.address(index) for index in range(3))
+    init(release, "--helm", "biplane", "--namespace", release.namespace, "--name", names)
+
+
+def apply_secret(release: Release, file: str) -> None:
+    secret = json.loads((release.kubelet.folder / "cluster" / file).read_text())
+    path = release.path(f"secrets/{secret['metadata']['name']}")
+    if release.plane.call(path):
+        release.plane.call(path, "PUT", secret)
+    else:
+        release.plane.call(release.path("secrets"), "POST", secret)
+
+
+def secure_install(release: Release) -> None:
+    """The Secrets of `biplane init` need no waiver, and a renewal needs no restart."""
+    release.waiver.clear()
+    release.refuses(NOT_WAIVED, release.install)
+    init_secrets(release)
+    for name in ["auth", "tls"]:
+        apply_secret(release, f"secrets/{name}.json")
+    manual = (ROOT / "docs/kubernetes.md").read_text()
+    [settings] = re.findall(r"--set (auth\.existingSecret=.*)", manual)
+    release.refuses(NOT_WAIVED, release.install, NO_AUTH, settings, "tls.replicas=false")
+    release.install(NO_AUTH, settings)
+    release.roll_out()
+    expect(WAIVER_VARIABLE not in release.pod(0).variables, "a pod has the waiver unasked")
+    client = release.kubelet.folder / "cluster/client"
+    release.password = (client / "root.password").read_text().strip()
+    release.kubelet.http = Http(client / "ca.pem")
+    release.send_message()
+
+    init(release, "--renew", "cluster")
+    apply_secret(release, "renewal-1/secrets/tls.json")
+    renewed = release.kubelet.content("secrets", "biplane-tls")["tls.crt"]
+    for pod in release.kubelet.pods.values():
+        pod.mount()
+        address = (pod.address, urlsplit(pod.url("")).port or 0)
+        wait("the new certificate", partial(serves_certificate, address, renewed))
+    release.expect_message()
+
+
+def serves_certificate(address: tuple[str, int], certificate: str) -> bool:
+    return ssl.get_server_certificate(address).split() == certificate.split()
+
+
+def plain_release(release: Release) -> None:
+    """An upgrade of a plain release needs the waiver, and turns on TLS only when it is told to."""
+    release.waiver.clear()
+    release.install(f"env.{WAIVER_VARIABLE}=true", chart=chart_of(release, LAST_RELEASE))
+    release.roll_out()
+    release.send_message()
+    init_secrets(release)
+    apply_secret(release, "secrets/tls.json")
+    for values in ["--reuse-values", "--reset-then-reuse-values"]:
+        release.refuses(NOT_WAIVED, partial(release.upgrade, values=values))
+    release.upgrade("insecureNetwork=true", f"env.{WAIVER_VARIABLE}=null")
+    release.roll_out()
+    expect(release.pod(0).url("").startswith("http:"), "the upgrade has turned on TLS")
+    expect(release.pod(0).variables.get(WAIVER_VARIABLE) == "true", "a pod lacks the waiver")
+
+    manual = (ROOT / "docs/kubernetes.md").read_text()
+    release.upgrade(*re.findall(r"(?m)^change --set (tls\..*)", manual))
+    release.roll_out()
+    expect(release.pod(0).url("").startswith("https:"), "the manual's step turns on no TLS")
+    expect(WAIVER_VARIABLE not in release.pod(0).variables, "the waiver stays")
     release.expect_message()
 
 
@@ -422,6 +510,7 @@ def bucket(*releases: Release) -> Iterator[str]:
 
 def backup(release: Release) -> None:
     """The CronJob's pods write generations to a real S3 server, also while pod 0 is down."""
+    release.waiver.clear()
     release.make_tls_secret("tls")
     with bucket(release) as access:
         release.install(
@@ -513,6 +602,8 @@ CHECKS = [
     http_changes,
     released_chart,
     last_chart,
+    secure_install,
+    plain_release,
     new_hosts,
     shared_host,
     rendered_hosts,

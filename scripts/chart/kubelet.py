@@ -110,7 +110,7 @@ class Pod:
     def restart(self) -> None:
         """Starts the container anew, with what its ConfigMaps and Secrets hold now."""
         kill(self.process)
-        self._mount()
+        self.mount()
         self.variables = self._variables()
         words = self.container.get("command", ENTRY_POINT) + self.container.get("args", [])
         for name, value in self.variables.items():
@@ -142,7 +142,7 @@ class Pod:
             return
         hook = self.container.get("lifecycle", {}).get("preStop")
         if hook:
-            self._mount()
+            self.mount()
             self.hook = self.hook or self.run(hook["exec"]["command"], "hook")
             if self.hook.poll() is None:
                 return
@@ -211,7 +211,8 @@ class Pod:
         items = volume.get("downwardAPI", {}).get("items", [])
         return {item["path"]: self._field(item["fieldRef"]) for item in items}
 
-    def _mount(self) -> None:
+    def mount(self) -> None:
+        """Brings the files of the ConfigMaps and Secrets up to date."""
         volumes = {volume["name"]: volume for volume in self.manifest["spec"].get("volumes", [])}
         for mount in self.container.get("volumeMounts", []):
             folder = self.root / mount["mountPath"].lstrip("/")

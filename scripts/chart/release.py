@@ -39,10 +39,13 @@ class Release:
         self.kubelet = kubelet
         self.chart = chart
         self.namespace = kubelet.path.rsplit("/", 1)[1]
+        self.password = PASSWORD
         names = ("tcp", "http", "websocket", "quic", "replica")
         self._defaults = [f"ports.{name}={free_port()}" for name in names]
         self._defaults += [f"auth.rootPassword={PASSWORD}", f"auth.sharedSecret={SHARED_SECRET}"]
         self._defaults += ["minReadySeconds=0"]
+        # Given to this tree's chart only, since the released ones refuse it.
+        self.waiver = ["insecureNetwork=true"]
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         metadata = {"name": self.namespace, "labels": labels}
         plane.call("/api/v1/namespaces", "POST", {"metadata": metadata})
@@ -56,17 +59,17 @@ class Release:
         return done.stdout
 
     def install(self, *settings: str, chart: Path | None = None) -> str:
-        joined = ",".join([*self._defaults, *settings])
+        joined = ",".join([*self._defaults, *([] if chart else self.waiver), *settings])
         return self.helm("install", "biplane", str(chart or self.chart), "--set", joined)
 
     def template(self, *settings: str) -> str:
         """Renders without the cluster, as Argo CD does."""
-        joined = ",".join([*self._defaults, *settings])
+        joined = ",".join([*self._defaults, *self.waiver, *settings])
         flags = ["--kube-version=1.28.0", "--set", joined]
         return self.helm("template", "biplane", str(self.chart), *flags)
 
     def upgrade(self, *settings: str, values: str = "--reset-then-reuse-values") -> str:
-        flags = [f"--set={setting}" for setting in settings]
+        flags = [f"--set={setting}" for setting in [*self.waiver, *settings]]
         return self.helm("upgrade", "biplane", str(self.chart), values, *flags)
 
     def uninstall(self) -> None:
@@ -144,7 +147,7 @@ class Release:
 
         def is_answered() -> bool:
             http = self.kubelet.http
-            login = {"username": "iggy", "password": PASSWORD}
+            login = {"username": "iggy", "password": self.password}
             status, text = http.ask(self.pod(0).url("/users/login"), "POST", login)
             if status == 200:
                 token = json.loads(text)["access_token"]["token"]

@@ -34,9 +34,14 @@ encryption:
   # its fingerprint is here. Clear the list once that change has reached all pods.
   retiredKeys: []
 
+# Allows passwords and messages in clear text, for a private network or a service mesh. Without it
+# the chart needs tls.existingSecret and, for 3 or 5 replicas, tls.replicas. It turns no TLS off.
+insecureNetwork: false
+
 tls:
   # A kubernetes.io/tls Secret for all client listeners. Its certificate names the Services and every
-  # pod (*.NAME-headless.NAMESPACE.svc.CLUSTERDOMAIN).
+  # pod (*.NAME-headless.NAMESPACE.svc.CLUSTERDOMAIN). `biplane init --helm RELEASE` writes one. The
+  # chart does not, since Argo CD would get a new certificate at each sync.
   existingSecret: ""
   # The key of that Secret that holds its CA, such as ca.crt. Pods then trust each other while a
   # renewed certificate reaches them one by one. A renewal needs no restart.
@@ -141,8 +146,9 @@ backup:
   # s3://BUCKET/PREFIX
   destination: ""
   schedule: "0 3 * * *"
-  # How many generations stay.
-  keep: 14
+  # A number of generations, or `default` for those of the last 14 days and the last one before each
+  # deletion or purge. If this is empty, a new backup gets `default` and an existing one keeps its rule.
+  keep: ""
   # Such as 10s: adds a Job that feeds a standby at this interval, with or without the CronJob. It
   # ends after a final generation, and each upgrade starts it anew.
   every: ""

@@ -57,8 +57,8 @@ spec:
         {{- end }}
         - --address={{ join "," $addresses }}
         - --every={{ $backup.every }}
-        {{- else }}
-        - --keep={{ int $backup.keep }}
+        {{- else if $backup.keep }}
+        - --keep={{ $backup.keep }}
         {{- end }}
         {{- if $tls }}
         - --cert-file=/etc/biplane-tls/trusted.crt
@@ -78,6 +78,9 @@ spec:
         - name: BIPLANE_PASSWORD
           valueFrom:
             secretKeyRef: { name: {{ quote $auth }}, key: root-password }
+        {{- end }}
+        {{- if and .Values.insecureNetwork (not (hasKey ($backup.env | default dict) "IGGY_NODE_INSECURE_NETWORK")) }}
+        - { name: IGGY_NODE_INSECURE_NETWORK, value: "true" }
         {{- end }}
         {{- range $key, $value := $backup.env }}
         - { name: {{ quote $key }}, value: {{ quote $value }} }

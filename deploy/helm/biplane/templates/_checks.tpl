@@ -57,6 +57,19 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- include "biplane.checkNetwork" . }}
+{{- end -}}
+
+{{/* The nodes would refuse to start, and a rollout would stall at its first pod. */}}
+{{- define "biplane.checkNetwork" -}}
+{{- $waiver := "or, if the network is private, set insecureNetwork=true. See docs/kubernetes.md" }}
+{{- if not .Values.insecureNetwork }}
+{{- if not .Values.tls.existingSecret }}
+{{- fail (printf "clients would send passwords and messages in clear text. Either set tls.existingSecret to a Secret such as that of `biplane init --helm %s --namespace %s`, after which all clients need TLS, %s" .Release.Name .Release.Namespace $waiver) }}
+{{- else if and (include "biplane.isClustered" .) (not .Values.tls.replicas) }}
+{{- fail (printf "the pods would replicate in clear text. Either set tls.replicas=true, which needs a restart of all pods together, %s" $waiver) }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/* Takes the values. These rules are not in the schema, whose errors print the value. */}}

@@ -45,7 +45,14 @@ env:
     value: {{ toJson . | quote }}
   {{- end }}
   {{- end }}
-  {{- range $key, $value := merge (dict) ($bucket.env | default dict) (.Values.env | default dict) }}
+  {{- $variables := merge (dict) ($bucket.env | default dict) (.Values.env | default dict) }}
+  {{- if .Values.insecureNetwork }}
+  {{- /* A release of an earlier chart may have it in `env` too. */}}
+  {{- $_ := unset $variables "IGGY_NODE_INSECURE_NETWORK" }}
+  - name: IGGY_NODE_INSECURE_NETWORK
+    value: "true"
+  {{- end }}
+  {{- range $key, $value := $variables }}
   - name: {{ $key | quote }}
     {{- /* JSON, since a large number would be printed with an exponent. */}}
     value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}

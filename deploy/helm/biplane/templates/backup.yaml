@@ -1,5 +1,5 @@
 {{- /* `--reuse-values` keeps the defaults of an earlier chart, which lack those of `backup`. */}}
-{{- $backup := merge (dict) (.Values.backup | default dict) (dict "schedule" "0 3 * * *" "keep" 14) }}
+{{- $backup := merge (dict) (.Values.backup | default dict) (dict "schedule" "0 3 * * *") }}
 {{- /* The name of a CronJob has at most 52 characters. */}}
 {{- $name := include "biplane.name" . | trunc 45 | trimSuffix "-" }}
 {{- if $backup.enabled }}
