@@ -30,7 +30,8 @@ WORKDIR /var/lib/biplane
 # /app/local_data is not declared, so a volume there is one that somebody asked for.
 VOLUME /var/lib/biplane
 # Other defaults: the data lies in the volume, and listeners bind all addresses. A configuration
-# file and IGGY_ variables win over them.
+# file and IGGY_ variables win over them. So a node starts only with TLS, as in a folder of
+# `biplane init`, or with the user's waiver: see "The image" in docs/deployment.md.
 ENV BIPLANE_CONTAINER=true
 # TCP, WebSocket, QUIC, HTTP, replicas.
 EXPOSE 8090 8092 8080/udp 3000 9090

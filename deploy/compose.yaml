@@ -1,5 +1,8 @@
-# Three nodes on one host, as an example. The data of each is a volume of its own.
+# Three nodes on one host without TLS, as an example. The data of each is a volume of its own.
+# Passwords and messages cross the containers' network in clear text, which you must allow.
+# compose.tls.yaml encrypts them.
 #
+#   export IGGY_NODE_INSECURE_NETWORK=true
 #   export BIPLANE_SECRET=$(openssl rand -hex 32) BIPLANE_ROOT_PASSWORD=$(openssl rand -hex 16)
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   docker compose -f deploy/compose.yaml exec node-0 biplane status
@@ -18,8 +21,9 @@ x-node: &node
     timeout: 10s
     retries: 6
     start_period: 30m
-  # The BIPLANE_ variables are for commands that are run in a container.
+  # Commands that are run in a container read the first variable too, and the BIPLANE_ ones.
   environment:
+    IGGY_NODE_INSECURE_NETWORK: ${IGGY_NODE_INSECURE_NETWORK:?set it to true to allow clear text, or use compose.tls.yaml}
     IGGY_CLUSTER_AUTH_SHARED_SECRET: ${BIPLANE_SECRET:?a secret of at least 32 characters}
     IGGY_ROOT_USERNAME: iggy
     IGGY_ROOT_PASSWORD: ${BIPLANE_ROOT_PASSWORD:?a password}

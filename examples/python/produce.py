@@ -26,7 +26,11 @@ BATCH = 10
 
 
 async def connect(address: str) -> IggyClient:
-    """A client that logs in as root, follows the primary, and logs in again after a failover."""
+    """A client that logs in, follows the primary, and logs in again after a failover."""
+    if "://" in address:
+        client = IggyClient.from_connection_string(address)
+        await client.connect()
+        return client
     login = AutoLogin.username_password("iggy", "iggy")
     # Without a limit a client waits for a cluster that is down for as long as it takes.
     again = TcpReconnectionConfig(max_retries=10)
@@ -54,7 +58,8 @@ def order(number: int) -> SendMessage:
 
 
 async def main(address: str) -> None:
-    print(f"connecting to {address}")
+    # A connection string has its password before the @.
+    print(f"connecting to {address.rpartition('@')[2]}")
     client = await connect(address)
     await ensure_topic(client)
     for first in range(1, MESSAGES + 1, BATCH):
@@ -71,7 +76,12 @@ async def main(address: str) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("address", nargs="?", default="127.0.0.1:8090", help="any node of it")
+    parser.add_argument(
+        "address",
+        nargs="?",
+        default="127.0.0.1:8090",
+        help="any node of `biplane dev`, or a connection string: iggy://USER:PASSWORD@HOST:PORT",
+    )
     asyncio.run(main(parser.parse_args().address))
     # Client 0.9.0 can abort the process during the shutdown of Python, which this skips.
     sys.stdout.flush()

@@ -38,7 +38,7 @@ put() { podman --log-level error exec -i "host-$1" install -m "$2" /dev/stdin "$
 # Gives all hosts the backup $2 of the cluster $1, and the further variables $3...
 write_backup_env() {
     local host addresses
-    addresses=$(sed -E 's/[0-9]/host-&:3000/g; s/ /,/g' <<<"$1")
+    addresses=$(sed -E 's|[0-9]|http://host-&:3000|g; s/ /,/g' <<<"$1")
     for host in 0 1 2 3; do
         printf '%s\n' "BACKUP=$2" "BIPLANE_ADDRESS=$addresses" "BIPLANE_TOKEN=$access_token" \
             "${@:3}" | put $host 600 /etc/biplane/backup.env
@@ -100,9 +100,7 @@ start_bucket() {
 
 check_resize() {
     local host access_token bucket nodes
-    write_cluster_files
-    printf '%s\n' IGGY_ENCRYPTION_ENABLED=true "IGGY_ENCRYPTION_KEY=$(openssl rand -base64 32)" \
-        >>"$work/secrets.env"
+    write_cluster_files IGGY_ENCRYPTION_ENABLED=true "IGGY_ENCRYPTION_KEY=$(openssl rand -base64 32)"
     for host in 0 1 2 3; do start_host $host -v backups:/backups; done
     for host in 0 1 2; do install_unit $host new; done
     # A new host gets all but a running node.

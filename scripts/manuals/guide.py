@@ -1,4 +1,4 @@
-"""Runs README.md, docs/getting-started.md and the guide for applications, as printed.
+"""Runs README.md, docs/getting-started.md, "Three nodes" and the guide for applications, as printed.
 
 Only the addresses change, to free loopback ports, and rustc stands in for cargo: it links the Rust
 programs with the libraries that `cargo test --workspace` has built.
@@ -18,9 +18,9 @@ from typing import Any
 from chapters import parse_arguments, run_chapter
 from first_pages import getting_started, readme
 from lines import DEV_PORTS, NODE, configure, serve, start_dev
-from project import Project, write_python
+from project import ROOT, Project, write_python
 from sandbox import Broken, Job, Sandbox, wait
-from setups import certificate_commands
+from setups import blocks, three_nodes
 
 PRODUCERS = {"python": ".venv/bin/python producer.py", "rust": "cargo run --bin producer"}
 WORKERS = {
@@ -117,16 +117,21 @@ def first_steps(box: Sandbox, project: Project) -> None:
 
 
 def tls(box: Sandbox, project: Project) -> None:
-    box.run(certificate_commands())
-    port = configure(box, "cluster.toml", 1)
-    box.places["one.example:8090"] = f"127.0.0.1:{port}"
-    box.variables |= {
-        "IGGY_TCP_TLS_ENABLED": "true",
-        "IGGY_TCP_TLS_CERT_FILE": "one/node.pem",
-        "IGGY_TCP_TLS_KEY_FILE": "one/node.key",
-    }
-    serve(box, 0)
+    """A cluster of `biplane init` gets the first messages of its page, and then the guide's."""
+    hosts = three_nodes(box)
+    for printed in ["127.0.0.1:8090", "one.example:8090"]:
+        box.places[printed] = hosts.localize("10.0.0.1:8090")
+    box.run("cp cluster/client/ca.pem . && mkdir -p examples/python")
     set_up(box, project)
+    example = "examples/python/produce.py"
+    write_python(box, example, (ROOT / example).read_text())
+    # The lines before it install the client.
+    send = blocks("deployment.md", "Three nodes")[2].split("\n", 2)[2]
+    # Two of the nodes send the client on to the primary.
+    for number in [1, 2, 3]:
+        printed = hosts.run(send.replace("10.0.0.1", f"10.0.0.{number}"))
+        if "sent 100 messages" not in printed or "iggy://" in printed:
+            raise Broken(f"{example} printed {printed!r}")
     for language, producer in PRODUCERS.items():
         box.run(f"{project.command('tls=true')}\necho {language} | {producer}")
     if (stored := set(box.run("biplane consume cafe orders").split())) != set(PRODUCERS):

@@ -15,7 +15,7 @@ from pathlib import Path
 from chapters import parse_arguments, run_chapter
 from procedures import Procedure, Units
 from sandbox import Broken, Job, Sandbox
-from setups import new_address, one_node_to_three, tls_cluster
+from setups import new_address, one_node_to_three, tls_cluster, tls_for_clients
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
@@ -500,6 +500,7 @@ CHAPTERS = [
     key_change,
     operations,
     tls_cluster,
+    tls_for_clients,
     new_address,
     one_node_to_three,
     backup,

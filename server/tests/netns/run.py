@@ -128,6 +128,8 @@ class Cluster:
         self.binary, self.folder, self.processes = binary, folder, [None] * HOSTS
         text = "[tcp]\naddress = \"0.0.0.0:8090\"\n[cluster]\nenabled = true\nname = \"netns\"\n"
         text += "[cluster.auth]\nenabled = true\nshared_secret = \"%s\"\n" % SECRET
+        # The load connects without TLS.
+        text += "[node]\ninsecure_network = true\n"
         if tls:
             text += "[cluster.tls]\nenabled = true\nself_signed = true\n"
         for transport in ("quic", "http", "websocket"):
