@@ -12,6 +12,9 @@ use crate::small_files::cases::*;
 use crate::support::world::World;
 use crate::support::*;
 
+/// A deferred flush has happened by then.
+const FLUSH_TICKS: u64 = 13_000;
+
 /// Each number of nodes and each policy, with two messages of which a consumer has read one.
 fn worlds(counts: &[usize]) -> impl Iterator<Item = World> {
     let cases = counts
@@ -40,7 +43,7 @@ fn purge(world: &mut World) {
 #[track_caller]
 fn send_only_message(world: &mut World) -> u64 {
     let offset = world.send(&[text(7)]);
-    world.converge(3_000);
+    world.converge(FLUSH_TICKS);
     for node in 0..world.nodes.len() {
         assert_eq!(world.all_messages(node), [(offset, text(7))], "node {node}");
         assert_eq!(plane(world, node).stored_offsets(group()), []);
@@ -131,7 +134,7 @@ fn a_replica_that_got_a_purge_by_state_transfer_keeps_the_numbering_as_primary()
                 world.crash(primary, false);
                 assert!(world.run_until(3_000, |world| world.primary().is_some()));
                 world.boot(primary);
-                world.converge(3_000);
+                world.converge(FLUSH_TICKS);
             }
         }
         assert_eq!(world.primary(), Some(0));

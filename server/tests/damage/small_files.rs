@@ -55,13 +55,10 @@ fn a_damaged_purge_generation_takes_no_message_and_hides_no_purge() {
     };
     for topic in TOPICS {
         purge(&scene, topic);
-        assert_eq!(scene.send(topic, 0..4), 0);
+        assert_eq!(scene.send(topic, 0..4), COUNT);
         let target = format!("/streams/shop/topics/{topic}/consumer-offsets");
-        scene.ask(
-            "PUT",
-            &target,
-            r#"{"consumer_id":1,"partition_id":0,"offset":2}"#,
-        );
+        let body = format!(r#"{{"consumer_id":1,"partition_id":0,"offset":{COUNT}}}"#);
+        scene.ask("PUT", &target, &body);
     }
     scene.cluster.nodes.stop_all();
     fs::remove_file(scene.file(0, 0, "purge.gen")).unwrap();
@@ -71,11 +68,11 @@ fn a_damaged_purge_generation_takes_no_message_and_hides_no_purge() {
     scene.start();
     scene.await_warning(0, "purge.gen");
     for topic in TOPICS {
-        scene.expect(0, topic, 0..4);
-        scene.expect_offset(0, topic, Some(2));
+        scene.expect(0, topic, COUNT..COUNT + 4);
+        scene.expect_offset(0, topic, Some(COUNT));
         purge(&scene, topic);
-        assert_eq!(scene.send(topic, 4..5), 4);
-        scene.expect(0, topic, 4..5);
+        assert_eq!(scene.send(topic, 4..5), COUNT + 4);
+        scene.expect(0, topic, COUNT + 4..COUNT + 5);
     }
     assert!(
         scene
