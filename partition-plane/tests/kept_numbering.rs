@@ -12,9 +12,6 @@ use crate::small_files::cases::*;
 use crate::support::world::World;
 use crate::support::*;
 
-/// A deferred flush has happened by then.
-const FLUSH_TICKS: u64 = 13_000;
-
 /// Each number of nodes and each policy, with two messages of which a consumer has read one.
 fn worlds(counts: &[usize]) -> impl Iterator<Item = World> {
     let cases = counts
@@ -39,11 +36,23 @@ fn purge(world: &mut World) {
     assert!(is_purged, "{}", world.picture());
 }
 
+/// Runs until all nodes have applied the primary's log. Their flushes stay deferred.
+fn catch_up(world: &mut World) {
+    let has_caught_up = world.run_until(3_000, |world| {
+        let Some(primary) = world.primary().and_then(|it| world.status(it)) else {
+            return false;
+        };
+        let mut statuses = (0..world.nodes.len()).map(|node| world.status(node));
+        statuses.all(|it| it.is_some_and(|it| it.commit_min == primary.head && !it.transferring))
+    });
+    assert!(has_caught_up, "{}", world.picture());
+}
+
 /// Sends a message, which must be all that the nodes then have. Returns its offset.
 #[track_caller]
 fn send_only_message(world: &mut World) -> u64 {
     let offset = world.send(&[text(7)]);
-    world.converge(FLUSH_TICKS);
+    catch_up(world);
     for node in 0..world.nodes.len() {
         assert_eq!(world.all_messages(node), [(offset, text(7))], "node {node}");
         assert_eq!(plane(world, node).stored_offsets(group()), []);
@@ -134,7 +143,7 @@ fn a_replica_that_got_a_purge_by_state_transfer_keeps_the_numbering_as_primary()
                 world.crash(primary, false);
                 assert!(world.run_until(3_000, |world| world.primary().is_some()));
                 world.boot(primary);
-                world.converge(FLUSH_TICKS);
+                catch_up(&mut world);
             }
         }
         assert_eq!(world.primary(), Some(0));
