@@ -259,7 +259,8 @@ fn ports_and_addresses_that_cannot_be_had() {
     let output = Scene::new(&http).fails(&Start::default());
     assert_end("HTTP in use", &output, &[&address], &["another process"]);
     // An address for documentation: no host has it.
-    let output = Scene::new(&with("192.0.2.1:8090")).fails(&Start::default());
+    let foreign = with("192.0.2.1:8090") + "[node]\ninsecure_network = true\n";
+    let output = Scene::new(&foreign).fails(&Start::default());
     assert_end(
         "not of this host",
         &output,

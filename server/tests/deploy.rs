@@ -85,10 +85,10 @@ fn configuration(compose: &str) -> (String, Variables) {
         .take_while(|line| line.starts_with("    "))
         .map(|line| {
             let (name, value) = line.trim().split_once(": ").expect("name and value");
-            let value = if value.starts_with("${") {
-                "0123456789abcdef0123456789abcdef"
-            } else {
-                value
+            let value = match name {
+                _ if !value.starts_with("${") => value,
+                "IGGY_NODE_INSECURE_NETWORK" => "true",
+                _ => "0123456789abcdef0123456789abcdef",
             };
             (name.to_owned(), value.to_owned())
         });
@@ -110,6 +110,7 @@ fn the_compose_file_starts_three_nodes_that_fit_together() {
     assert!(checked.problems.is_empty(), "{:?}", checked.problems);
     let config = checked.config.expect("a configuration");
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
+    config.check_security().expect("the waiver is passed on");
     assert!(config.safety().first_boot_waits_for_all_nodes);
     for node in 0..3 {
         let args = service(&compose, node);

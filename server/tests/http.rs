@@ -7,6 +7,7 @@ mod fuzz;
 mod issuers;
 mod mock;
 mod official;
+mod origins;
 mod page;
 mod refused_bodies;
 mod status;

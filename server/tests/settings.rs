@@ -1,7 +1,9 @@
 //! What `biplane config check` and a boot make of settings and files from elsewhere: those of a
 //! later Apache Iggy, variables of other programs, `.env` files and certificates.
 
+pub(crate) mod file_modes;
 mod near_misses;
+mod open_ports;
 mod secrets;
 
 use std::fs;
@@ -211,7 +213,7 @@ fn a_password_that_is_not_read_as_written_gets_a_warning() {
 }
 
 #[test]
-fn a_node_boots_with_warnings_and_keeps_the_password_that_it_had() {
+fn a_misread_password_stops_a_first_boot_and_no_later_one() {
     let node = &mut Deployment::new(Setup::new(1));
     let env_file = node.folder().join("node.env");
     node.set(0, "IGGY_ENV_PATH", env_file.to_str().unwrap());
@@ -220,6 +222,15 @@ fn a_node_boots_with_warnings_and_keeps_the_password_that_it_had() {
         format!("IGGY_ROOT_PASSWORD={PASSWORD}$hunter2\nIGGY_TOKEN=hunter2\n"),
     )
     .unwrap();
+    node.set(0, "IGGY_ROOT_PASSWORD", "");
+    node.start(0);
+    assert_eq!(node.wait_exit(0).code(), Some(1));
+    assert!(node.log(0).contains("single quotes"), "{}", node.log(0));
+
+    node.set(0, "IGGY_ROOT_PASSWORD", PASSWORD);
+    node.start(0);
+    node.wait_ready(0);
+    node.stop_all();
     node.set(0, "IGGY_ROOT_PASSWORD", "");
     node.start(0);
     node.renew_token(0);

@@ -1,6 +1,7 @@
 //! The configuration as a whole: a shared file, identities, and the refusals an operator meets.
 
 mod chapter;
+mod exposure;
 mod sources;
 
 use super::*;

@@ -57,7 +57,8 @@ struct InitArgs {
     #[arg(long = "name", value_name = "HOST", value_delimiter = ',')]
     names: Vec<Host>,
     /// The cluster's name, which cannot change later
-    #[arg(long, value_name = "NAME", default_value = "biplane", conflicts_with_all = ["renew", "helm"])]
+    #[arg(long, value_name = "NAME", default_value = "biplane")]
+    #[arg(conflicts_with_all = ["renew", "helm"])]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster_name: String,
     /// Use this port and the next four, for TCP, HTTP, WebSocket, QUIC and replicas [default: 8090,

@@ -185,7 +185,9 @@ fn a_profile_keeps_the_fields_of_earlier_releases_and_needs_no_others() {
     let site = Site::start(1);
     log_in(&site, &format!("--address {}", site.address));
     edit_profile(&site, |profile| {
-        profile.as_object_mut().unwrap().remove("other_nodes");
+        for added in ["other_nodes", "identity"] {
+            profile.as_object_mut().unwrap().remove(added);
+        }
         let released = json!({
             "addresses": [site.address], "cert_file": null,
             "token": profile["token"].as_str(), "token_name": profile["token_name"].as_str(),
@@ -235,4 +237,28 @@ fn a_command_does_not_choose_between_a_running_dev_and_the_profile_in_use() {
     // A profile of `biplane dev` itself leaves no doubt.
     printed(run(&format!("login {of_dev}")));
     assert_eq!(printed(run("consume dev t")), "a\n");
+}
+
+#[test]
+fn a_server_that_has_taken_the_port_of_a_profile_gets_no_token() {
+    let (own, other, port) = (Site::start(1), Site::start(1), ClaimedPort::any());
+    let forward = recorder(&port, &own);
+    log_in(&own, &format!("--address {}", port.address));
+    let mut token = String::new();
+    // A profile of 0.7.0 has no identity, and learns it at its first use.
+    edit_profile(&own, |profile| {
+        assert!(profile["identity"].take().is_string());
+        token = profile["token"].as_str().unwrap().to_owned();
+    });
+    printed(with_profile(&own, "topic list"));
+
+    let earlier = forward.recordings().len();
+    forward.redirect(other.cluster.ports(0).http.port());
+    for words in ["topic list", "status", "produce s t --create", "logout"] {
+        assert_fails(with_profile(&own, words), 1, "log in again");
+    }
+    let later = forward.recordings().split_off(earlier).into_iter();
+    let sent = Vec::from_iter(later.flat_map(|it| it.from_dialer));
+    let sent = String::from_utf8_lossy(&sent);
+    assert!(sent.contains("/health/node") && !sent.contains(&token));
 }

@@ -5,6 +5,7 @@
 //!   All but the servers survive an ignored SIGINT too.
 //! - A command that destroys something says so in its help, its question and its result.
 //! - A result that cannot be written fails every command but the servers. A closed pipe does not.
+//! - Other users of the host can read no file that a command creates.
 //!
 //! Each command needs a line in [`examples`], so a new one fails here until it is classified. The
 //! class is not taken on trust: an example that is said to end must end, and one after which

@@ -30,6 +30,7 @@ fn without_its_address(timeout: &str) -> Deployment {
     });
     node.edit_configs(|text| text.replace("ip = \"127.0.0.1\"", &format!("ip = \"{MISSING}\"")));
     node.set(0, VARIABLE, timeout);
+    node.set(0, "IGGY_NODE_INSECURE_NETWORK", "true");
     node
 }
 

@@ -107,7 +107,7 @@ fn check_form(case: &Case, answer: &WebAnswer) {
 }
 
 fn run(nodes: usize) {
-    let cluster = WebCluster::start(nodes, "");
+    let cluster = WebCluster::start(nodes, "[http.cors]\nallowed_origins = ['*']");
     let root = cluster.root();
     let body = r#"{"username":"guest","password":"secret","status":"active","permissions":null}"#;
     let made = cluster.json(0, "POST", "/users", Some(&root), body);

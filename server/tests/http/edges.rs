@@ -185,8 +185,8 @@ fn limits_are_kept_and_said() {
 }
 
 #[test]
-fn a_page_of_another_origin_is_told_what_it_may() {
-    let cluster = WebCluster::start(1, "");
+fn a_page_of_an_allowed_origin_is_told_what_it_may() {
+    let cluster = WebCluster::start(1, "[http.cors]\nallowed_origins = ['*']");
     let request = WebRequest {
         method: "OPTIONS",
         target: "/streams",

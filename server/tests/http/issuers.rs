@@ -160,7 +160,8 @@ fn wait_for(cluster: &WebCluster, token: &str, accepted: bool) {
 fn the_token_of_a_new_user_is_accepted_while_the_log_is_ahead() {
     let (mock, signer, shim) = (Mock::start(), Signer::new(), shim::Shim::new());
     signer.publish(&mock, "/a");
-    let mut cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
+    let entry = entry(&mock, "/a", 1) + "username = 'second'\n";
+    let mut cluster = WebCluster::start(1, &entry);
     cluster.nodes.kill(&[0]);
     let mut command = Command::new(crate::support::server::program_under_test());
     command.envs(shim.variables());
@@ -284,6 +285,36 @@ fn every_node_takes_writes_and_issuers_share_no_session() {
         let out = cluster.json(node, "DELETE", "/users/logout", Some(&writer), "");
         assert_eq!(out.status, 204);
         assert_eq!(create(&writer, "d"), 200);
+    }
+}
+
+#[test]
+fn an_issuer_without_a_username_never_acts_as_the_next_user_of_its_id() {
+    let (mock, signer) = (Mock::start(), Signer::new());
+    signer.publish(&mock, "/a");
+    let mut cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
+    let root = cluster.root();
+    create_user(&cluster, &root, "partner", false);
+    assert!(is_accepted(&cluster, &signer.token("/a")));
+    cluster.json(0, "DELETE", "/users/1", Some(&root), "");
+    assert_eq!(create_user(&cluster, &root, "administrator", true), 1);
+    cluster.nodes.stop_all();
+    cluster.nodes.start_all();
+    cluster.wait_ready();
+    assert!(!is_accepted(&cluster, &signer.token("/a")));
+}
+
+#[test]
+fn an_access_token_does_not_outlast_the_token_of_an_issuer() {
+    let (mock, signer) = (Mock::start(), Signer::new());
+    signer.publish(&mock, "/a");
+    let cluster = WebCluster::start(1, &entry(&mock, "/a", 1));
+    create_user(&cluster, &cluster.root(), "partner", false);
+    let token = signer.token("/a");
+    for (seconds, status) in [(0, 400), (700, 400), (300, 200)] {
+        let body = json!({"name": "derived", "expiry": seconds * 1_000_000}).to_string();
+        let answer = cluster.json(0, "POST", "/personal-access-tokens", Some(&token), &body);
+        assert_eq!(answer.status, status, "{seconds} s: {}", answer.text());
     }
 }
 

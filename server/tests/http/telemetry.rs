@@ -129,7 +129,7 @@ fn a_node_serves_and_stops_while_its_collector_hangs() {
 }
 
 #[test]
-fn a_generated_root_password_is_not_exported() {
+fn a_generated_root_password_is_neither_logged_nor_exported() {
     let mock = Mock::start();
     let mut node = Deployment::new(Setup::single(&section(&mock, "http")));
     node.set_all("IGGY_ROOT_USERNAME", "");
@@ -137,10 +137,9 @@ fn a_generated_root_password_is_not_exported() {
     node.start(0);
     wait_for(&mock, "/logs", "the node is ready", 1);
     node.hang_up(0);
-    let log = node.log(0);
-    let (_, rest) = log.split_once(" password=").unwrap();
-    let password = rest.split_whitespace().next().unwrap();
-    assert_eq!(count(&mock, "/logs", password), 0);
+    let password = std::fs::read_to_string(node.data(0).join("root.password")).unwrap();
+    assert!(!node.log(0).contains(password.trim()));
+    assert_eq!(count(&mock, "/logs", password.trim()), 0);
 }
 
 #[test]
@@ -148,7 +147,7 @@ fn a_generated_root_password_is_not_exported() {
 fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
     let (plain, secure) = (Mock::start(), Mock::start());
     // Only the proxies see these names, and they connect to nothing.
-    let text = "[telemetry]\nenabled = true\n\
+    let text = "[node]\ninsecure_network = true\n[telemetry]\nenabled = true\n\
         logs = { transport = 'http', endpoint = 'http://logs.invalid/' }\n\
         traces = { transport = 'http', endpoint = 'https://traces.invalid/' }\n";
     let mut node = Deployment::new(Setup::single(text));

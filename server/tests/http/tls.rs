@@ -70,13 +70,17 @@ fn a_follower_hands_on_over_tls() {
 #[test]
 fn a_page_of_another_origin_is_answered_over_tls() {
     let (cluster, ..) = cluster(1);
+    let origin = format!("https://localhost:{}", cluster.address(0).port());
+    let more = format!(
+        "origin: {origin}\r\naccess-control-request-method: GET\r\n\
+         access-control-request-headers: authorization\r\n"
+    );
     let ask = |method, bearer| {
         let request = WebRequest {
             method,
             target: "/status",
             bearer,
-            more: "origin: https://page\r\naccess-control-request-method: GET\r\n\
-                   access-control-request-headers: authorization\r\n",
+            more: &more,
             ..WebRequest::default()
         };
         cluster.send(0, &request).expect("an answer")
@@ -90,7 +94,7 @@ fn a_page_of_another_origin_is_answered_over_tls() {
         let answer = ask("GET", bearer);
         assert_eq!(answer.status, status);
         // Without this the page is not even told why.
-        assert_eq!(answer.header("access-control-allow-origin"), Some("*"));
+        assert_eq!(answer.header("access-control-allow-origin"), Some(&*origin));
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
     assert!(copied.expect("cp runs").success(), "cp -a");
 }
 
-/// Nodes that are configured as "Three nodes" says.
+/// Nodes that are configured as "On a private network" says.
 fn configured(variation: Variation) -> Deployment {
     Deployment::new(Setup {
         root_hash: RootHash::Real,
@@ -51,11 +51,13 @@ pub(crate) fn set_up(variation: Variation) {
     it.finish();
 }
 
-/// The file of "Three nodes", with other addresses, ports and path.
+/// The file of "On a private network", with other addresses, ports and path.
 pub(crate) fn run_the_printed_cluster(_: Variation) {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deployment.md");
     let page = fs::read_to_string(page).expect("the page");
-    let (_, section) = page.split_once("## Three nodes").expect("the section");
+    let (_, section) = page
+        .split_once("## On a private network")
+        .expect("the section");
     let (_, block) = section.split_once("```toml\n").expect("a toml block");
     let (block, commands) = block.split_once("```").expect("its end");
     for variable in [SECRET_VARIABLE, "IGGY_ROOT_USERNAME", "IGGY_ROOT_PASSWORD"] {

@@ -1,5 +1,5 @@
 //! Mistakes in the keys that turn on TLS, authentication and encryption: `config check` fails, and
-//! a node that starts with one warns.
+//! no node starts with one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -172,14 +172,22 @@ fn a_near_miss_is_named_with_the_key_that_was_meant() {
     }
 }
 
-/// The warnings about security settings of a configuration that a node accepts.
+/// The warnings about security settings of a configuration, and why a node would refuse it.
 fn alarms(file: &str, variables: &[(&str, &str)]) -> Vec<String> {
     let pairs = variables.iter().map(|it| (it.0.into(), it.1.into()));
     let checked = Config::check(file, &Variables::of(pairs));
     assert_eq!(checked.problems, [], "{file}");
-    let mut warnings = checked.config.unwrap().warnings;
-    warnings.retain(|it| it.contains(INEFFECTIVE));
-    warnings
+    alarms_of(checked.config.unwrap())
+}
+
+fn alarms_of(config: Config) -> Vec<String> {
+    let refusal = config.check_security().err().map(|it| it.to_string());
+    let warnings = config.warnings.into_iter();
+    Vec::from_iter(
+        warnings
+            .filter(|it| it.contains(INEFFECTIVE))
+            .chain(refusal),
+    )
 }
 
 #[test]
@@ -226,36 +234,35 @@ fn typos_of_all_other_keys_are_not_taken_for_security_keys() {
         let lines = typos(&key, 'x').into_iter().step_by(5);
         let file = String::from_iter(lines.map(|path| format!("{path} = {value}\n")));
         let checked = Config::check(&file, &Variables::default());
-        let warnings = checked.config.expect("valid TOML").warnings;
-        let alarm = warnings.iter().find(|it| it.contains(INEFFECTIVE));
-        assert_eq!(alarm, None, "{key}");
+        let alarms = alarms_of(checked.config.expect("valid TOML"));
+        assert_eq!(alarms, [""; 0], "{key}");
     }
 }
 
 #[test]
-fn files_and_secrets_whose_switch_is_off_get_a_warning() {
+fn files_and_secrets_without_their_switch_are_refused_until_it_is_stated() {
     let secret = format!("auth.shared_secret = \"{}\"", "s".repeat(32));
     let mut files = vec![
-        (cluster(&secret, ""), "cluster.auth.enabled".to_owned()),
-        (
-            cluster("tls.self_signed = true", ""),
-            "cluster.tls.enabled".to_owned(),
-        ),
+        cluster(&secret, ""),
+        cluster("tls.self_signed = true", ""),
+        format!("encryption.key = \"{}=\"", "A".repeat(43)),
     ];
-    for (key, _) in security_keys() {
-        let Some((table, _)) = key.rsplit_once('.').filter(|_| key.ends_with("_file")) else {
-            continue;
-        };
+    for (key, _) in security_keys().iter().filter(|it| it.0.ends_with("_file")) {
         let line = format!("{key} = \"own.pem\"");
-        let file = match line.strip_prefix("cluster.") {
+        files.push(match line.strip_prefix("cluster.") {
             Some(line) => cluster(line, ""),
             None => line,
-        };
-        files.push((file, format!("{key} is set, but {table}.")));
+        });
     }
-    for (file, words) in files {
+    for file in files {
         let (passes, said) = check(&file, &[], "");
-        assert!(passes && said.contains(&words), "{file}\n{said}");
+        assert!(!passes, "{file}\n{said}");
+        let is_for_all_nodes = file.contains("[cluster]") || file.contains("encryption");
+        assert_eq!(said.contains("An existing cluster"), is_for_all_nodes);
+        let (_, advice) = said.split_once("or set ").expect(&said);
+        let variable = advice.split(['.', '\n']).next().unwrap();
+        let (passes, said) = check(&file, &[variable], "");
+        assert!(passes && said.contains(INEFFECTIVE), "{file}\n{said}");
         assert!(said.ends_with("node.toml: 1 warning\n"), "{said}");
     }
     let edited = example().replace("core/certs/iggy_cert.pem", "own.pem");
@@ -297,22 +304,23 @@ fn strict_fails_at_a_warning_and_json_says_the_same() {
 }
 
 #[test]
-fn a_node_starts_with_a_near_miss_and_warns_and_may_stop() {
+fn a_node_with_a_near_miss_may_not_stop_and_does_not_start() {
     let nodes = &mut Deployment::new(Setup {
-        sections: "[http.tls]\nenable = true".into(),
+        sections: "[http.tls]\nenabled = false\ncert_file = \"own.pem\"".into(),
         ..Setup::new(3)
     });
     nodes.start_all();
     nodes.wait_status(0);
     let status = text(&nodes.status(0));
     assert_eq!(status.matches("(security_setting_ignored)").count(), 3);
-    for said in [status, nodes.log(0)] {
-        assert!(said.contains("did you mean http.tls.enabled?"), "{said}");
+
+    nodes.configure_with(0, "[tcp.tls]\nenable = true");
+    let output = nodes.may_stop(0).output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{}", text(&output));
+    nodes.stop(&[0]);
+    nodes.start(0);
+    assert_eq!(nodes.wait_exit(0).code(), Some(1));
+    for said in [text(&output), nodes.log(0)] {
+        assert!(said.contains("did you mean tcp.tls.enabled?"), "{said}");
     }
-    let output = nodes
-        .may_stop(0)
-        .args(["--timeout", "2m"])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", text(&output));
 }

@@ -8,7 +8,7 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 23] = [
+const OWN_KEYS: [&str; 24] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
@@ -18,6 +18,7 @@ const OWN_KEYS: [&str; 23] = [
     "http.tls.ca_file",
     "http.jwt.jwks_refresh_interval",
     "http.jwt.jwks_max_age",
+    "node.insecure_network",
     "node.memory_budget",
     "node.connections_max",
     "node.login_timeout",
@@ -122,7 +123,7 @@ const DEFAULTS: &[(&str, &str)] = &[
         "http.cors.allowed_methods",
         r#"["GET", "POST", "PUT", "DELETE"]"#,
     ),
-    ("http.cors.allowed_origins", r#"["*"]"#),
+    ("http.cors.allowed_origins", "[]"),
     (
         "http.cors.allowed_headers",
         r#"["content-type", "authorization"]"#,

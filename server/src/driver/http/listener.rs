@@ -47,7 +47,7 @@ const BODY_COPIES: usize = 4;
 const MEMORY_LIMIT: Duration = Duration::from_secs(10);
 /// Bytes of an answer that the library may copy ahead of the socket.
 const ANSWER_BUFFER_MAX: usize = 128 << 10;
-/// A token is checked again after a slower body, which would otherwise outlast its deletion.
+/// A token is checked again after a slower body, which would otherwise outlast its end.
 const TOKEN_CHECK_AGE_MAX: Duration = Duration::from_secs(1);
 /// Time between two checks whether the client of a login has gone.
 const HANG_UP_PERIOD: Duration = Duration::from_millis(20);
@@ -270,9 +270,9 @@ impl Connection {
             if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
                 return Err(too_busy());
             }
-            let checked_at = caller.bearer.token.map(|_| Instant::now());
+            let checked_at = Instant::now();
             let (body, _memory) = self.body(head, limit, conn).await?;
-            if checked_at.is_some_and(|time| time.elapsed() > TOKEN_CHECK_AGE_MAX) {
+            if checked_at.elapsed() > TOKEN_CHECK_AGE_MAX {
                 web.authenticate(head, endpoint).await?;
             }
             let served = web.finish(admitted, head.clone(), body);

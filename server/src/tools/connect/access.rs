@@ -276,8 +276,8 @@ fn is_among(given: &[Address], known: &[Address]) -> bool {
         .all(|address| known.iter().any(|it| it.is_at(address)))
 }
 
-/// A user agrees to clear text by typing `http://`, or has done so by a login at another host, whose
-/// addresses are `stored` in a profile.
+/// A user agrees to clear text by typing `http://`, or has done so by a login at another host,
+/// whose addresses are `stored` in a profile.
 fn clear_text(given: &[Address], stored: &[Address]) -> ClearText {
     let is_typed = given.iter().any(|it| it.scheme == Some(Scheme::Http));
     let is_stored = is_among(given, stored) && stored.iter().any(|it| !is_loopback(&it.host));

@@ -96,7 +96,11 @@ impl Layout {
             path: args.data.clone(),
             source,
         };
-        crate::driver::storage::file_disk::create_durably(&args.data, crate::driver::storage::file_disk::modes::ROOT).map_err(unusable)?;
+        crate::driver::storage::file_disk::create_durably(
+            &args.data,
+            crate::driver::storage::file_disk::modes::ROOT,
+        )
+        .map_err(unusable)?;
         let folder = fs::canonicalize(&args.data).map_err(unusable)?;
         check_config_is_own(&folder.join(CONFIG)).map_err(unusable)?;
         let lock = Lock::exclusive(&folder.join("lock")).map_err(|error| LayoutError::Folder {

@@ -62,7 +62,8 @@ impl<'a> Roster<'a> {
         let password = format!("$(cat {})", quoted(&output.shown("client/root.password")));
         output.say("When all nodes run, log in:");
         output.command(format!(
-            "BIPLANE_PASSWORD={password} biplane login --username {ROOT} --address {} --cert-file {}",
+            "BIPLANE_PASSWORD={password} biplane login --username {ROOT} --address {} \
+             --cert-file {}",
             quoted(&format!("https://{}", first.with_port(self.ports.http))),
             quoted(&trust)
         ));

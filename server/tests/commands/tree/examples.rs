@@ -11,6 +11,7 @@
 //! | `{tcp}`, `{member}` | the TCP address of the single node, and a live member of a group there |
 //! | `{blocking}` | a topic, and a `--group` that keeps its expired messages |
 //! | `{declaration}` | a file that adds a topic, and shortens the retention of `shop/orders` |
+//! | `{initialized}` | a folder that `init` has written |
 //! | `{port}` | a free base port |
 
 /// How long a command runs.
@@ -149,6 +150,9 @@ pub(super) const EXAMPLES: &[Example] = &[
     runs_on("status --watch", "primary"),
     ends("topics"),
     ends("lag"),
+    ends("init 10.0.0.1 10.0.0.2 10.0.0.3"),
+    ends("init --helm shop"),
+    ends("init --renew {initialized}"),
     ends("config check {config}"),
     ends("config example"),
     ends("config path --config {config}"),

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::examples::{Life, is_server};
 use super::run::{Group, Run, Sink, nohup};
 use crate::commands::site::{Site, isolate, numbers, printed};
+use crate::settings::file_modes::readable_by_others;
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::ports::HeldPorts;
 use crate::support::{TestFolder, wait_until};
@@ -195,6 +196,11 @@ impl Scene {
                 std::fs::write(place.path().join("state.toml"), file).unwrap();
                 "state.toml".to_owned()
             }
+            "{initialized}" => {
+                let mut init = self.single.bare("init 10.0.0.1 --out cluster");
+                printed(init.current_dir(place.path()).output().unwrap());
+                "cluster".to_owned()
+            }
             "{member}" => self.member(),
             "{blocking}" => self.block_retention(),
             "{backup}" | "{stopped}" => {
@@ -215,7 +221,8 @@ impl Scene {
         let user = self.get("/users/ada");
         let words = Vec::from_iter(line.split(' ').map(|word| self.expand(word, &place)));
         let mut command = nohup();
-        isolate(&mut command, &self.single.cluster.folder().join("home"))
+        let home = self.single.cluster.folder().join("home");
+        isolate(&mut command, &home)
             .args(words.iter().flat_map(|word| word.split(' ')))
             .env("BIPLANE_ADDRESS", &self.single.address)
             .env("BIPLANE_TOKEN", self.single.token())
@@ -225,7 +232,12 @@ impl Scene {
         } else {
             &[Signal::HUP, Signal::INT]
         };
+        let mut given = readable_by_others(place.path());
+        given.extend(["stdout", "stderr", "ignoring"].map(|it| place.path().join(it)));
         let run = Run::of(&mut command, life, sink, signals, place.path());
+        let mut readable = &readable_by_others(place.path()) - &given;
+        readable.extend(readable_by_others(&home));
+        assert!(readable.is_empty(), "`{line}` leaves {readable:?} open");
         let after = self.inventory();
         let lost = self.before.difference(&after).cloned().collect();
         // The inventory has no rights, and a revocation can be made only once.

@@ -208,7 +208,6 @@ pub(super) const REFUSED: &[(&str, &str, &str)] = &[
     ("http.tls.enabled", r#""yes""#, "true or false"),
     ("http.cors.allowed_origins", r#"["a", "*"]"#, "first entry"),
     ("http.cors.allowed_methods", r#""GET""#, "array of strings"),
-    ("http.cors.allow_credentials", "true", "without *"),
     ("http.metrics.endpoint", r#""metrics""#, "start with /"),
     ("http.jwt.algorithm", r#""RS256""#, "HS256"),
     (
