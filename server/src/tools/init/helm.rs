@@ -90,8 +90,9 @@ impl Release {
         ));
         output.command(format!(
             "helm install {} deploy/helm/biplane --namespace {} --set image.repository=IMAGE \
-             --set auth.existingSecret={name}-auth,tls.existingSecret={name}-tls,tls.caKey=ca.crt",
-            self.name, self.namespace
+             --set auth.existingSecret={name}-auth,tls.existingSecret={name}-tls,tls.caKey=ca.crt \
+             --set clusterDomain={}",
+            self.name, self.namespace, self.cluster_domain
         ));
     }
 }
