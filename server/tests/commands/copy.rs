@@ -2,9 +2,11 @@
 
 mod faults;
 mod following;
+mod iggy_answers;
 mod kills;
 mod positions;
 mod refusals;
+mod resumption;
 mod scene;
 mod sources;
 

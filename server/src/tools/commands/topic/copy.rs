@@ -12,9 +12,11 @@ mod failure;
 mod from_backup;
 mod from_cluster;
 mod from_iggy;
+mod iggy_reader;
 mod job;
 mod live_topic;
 mod page;
+mod pair;
 mod partition_copy;
 mod positions;
 mod resume;
@@ -270,6 +272,11 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     let cx = Context {
         group: checkpoint_group::name(description.hash()),
         consumer: 0,
+        has_begun: false,
+        first_incarnation: description
+            .partitions
+            .first()
+            .map_or(0, |it| it.0.incarnation),
         follows: args.follow,
         accepts_missing: args.accept_missing,
         source_reports_purges: source.reports_purges(),

@@ -1,12 +1,13 @@
 //! The checkpoint of one partition, which the target stores as an external offset.
 //!
-//! It holds the *shift*, the distance between a message's offset at the source and at the target.
-//! The copy continues at the target's end plus the shift. So the checkpoint stays valid however
-//! many batches are sent, or lost in a crash, and it changes only at a gap in the offsets.
+//! It holds the *shift*, the distance between a message's offset at the source and at the target,
+//! and a hash of the target's end at the time of the store. While the target still has that end,
+//! the checkpoint proves how far the partition is copied. Otherwise the shift only says where to
+//! compare the two sides.
 //!
 //! ```text
 //!   bits 63..16   the shift plus 2^47
-//!   bits 15..0    a hash of the target's end at the time of the store
+//!   bits 15..0    a hash of the target's end, and of the source partition's salt
 //! ```
 //!
 //! The number lies beyond every real offset, so `biplane lag` shows no lag for its group.
@@ -25,27 +26,46 @@ pub(super) struct Cursor {
     pub(super) end: u64,
 }
 
+impl Cursor {
+    /// A negative shift wraps.
+    pub(super) fn shift(self) -> u64 {
+        self.next.wrapping_sub(self.end)
+    }
+}
+
+/// Tells a partition of the source from an earlier one with its id. The name of the checkpoint group
+/// covers the incarnation of partition 0, so a partition of that incarnation has the salt 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Salt(u64);
+
+impl Salt {
+    pub(super) fn new(incarnation: u64, of_partition_0: u64) -> Self {
+        // The odd factor keeps a later incarnation from passing for a later end.
+        Self((incarnation ^ of_partition_0).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// A gap can be a multiple of 2^16 long, so the low bits of the end would not do.
+    fn hash(self, end: u64) -> u16 {
+        xxh3(&end.wrapping_add(self.0).to_le_bytes()) as u16
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Checkpoint(pub(super) u64);
 
-/// A gap can be a multiple of 2^16 long, so the low bits of the end would not do.
-fn hash(end: u64) -> u16 {
-    xxh3(&end.to_le_bytes()) as u16
-}
-
 impl Checkpoint {
-    pub(super) fn of(Cursor { next, end }: Cursor) -> Self {
-        let shift = next.wrapping_add(BIAS).wrapping_sub(end);
-        Self(shift << HASH_BITS | u64::from(hash(end)))
+    pub(super) fn of(cursor: Cursor, salt: Salt) -> Self {
+        Self(cursor.shift().wrapping_add(BIAS) << HASH_BITS | u64::from(salt.hash(cursor.end)))
     }
 
-    /// The source's next offset while the target ends at `end`; `None` if it would be negative.
-    pub(super) fn next_at(self, end: u64) -> Option<u64> {
-        end.checked_add(self.0 >> HASH_BITS)?.checked_sub(BIAS)
+    pub(super) fn shift(self) -> u64 {
+        (self.0 >> HASH_BITS).wrapping_sub(BIAS)
     }
 
-    pub(super) fn was_stored_at(self, end: u64) -> bool {
-        self.0 as u16 == hash(end)
+    /// Returns the source's next offset, if the checkpoint was stored at this end of the target.
+    pub(super) fn proven_at(self, end: u64, salt: Salt) -> Option<u64> {
+        let next = end.checked_add(self.0 >> HASH_BITS)?.checked_sub(BIAS);
+        next.filter(|_| self.0 as u16 == salt.hash(end))
     }
 }
 
@@ -54,14 +74,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_follows_the_end_of_the_target_in_both_directions() {
+    fn a_checkpoint_is_proof_only_for_its_end_and_its_partition() {
+        let salt = Salt::new(6, 5);
         for (next, end) in [(7, 7), (1 << 40, 7), (7, 1 << 40)] {
-            let checkpoint = Checkpoint::of(Cursor { next, end });
-            assert_eq!(checkpoint.next_at(end - 7), Some(next - 7));
-            assert_eq!(checkpoint.next_at(end + (1 << 33)), Some(next + (1 << 33)));
-            assert!(checkpoint.was_stored_at(end) && !checkpoint.was_stored_at(end + (1 << 16)));
+            let checkpoint = Checkpoint::of(Cursor { next, end }, salt);
+            assert_eq!(end.wrapping_add(checkpoint.shift()), next);
+            assert_eq!(checkpoint.proven_at(end, salt), Some(next));
+            assert_eq!(checkpoint.proven_at(end + (1 << 16), salt), None);
+            assert_eq!(checkpoint.proven_at(end, Salt::new(9, 5)), None);
             assert!(checkpoint.0 > 1 << 62);
         }
-        assert_eq!(Checkpoint::of(Cursor { next: 0, end: 9 }).next_at(8), None);
+    }
+
+    #[test]
+    fn a_checkpoint_of_0_7_0_is_proof() {
+        let stored = (BIAS + 3) << 16 | u64::from(xxh3(&7_u64.to_le_bytes()) as u16);
+        assert_eq!(Checkpoint(stored).proven_at(7, Salt::new(5, 5)), Some(10));
     }
 }

@@ -11,12 +11,14 @@ use biplane_wire::{
 
 use super::description::end_of;
 use super::page::{Batch, Page};
-use super::source::Partition;
+use super::source::{Amount, Partition};
 use crate::tools::connect::link::{Link, payload};
 use crate::tools::connect::{Attempts, Cluster, Error, Outcome, Session};
 
 /// The least size limit of a poll. The reply then has only its first message, or a few tiny ones.
 const REPLY_BYTES_MIN: usize = 512;
+/// A poll for a page is limited by its bytes, so its count only has to be high.
+const PAGE_COUNT: u32 = 1 << 20;
 /// Longer than a link waits: at this deadline a node may answer with less than it has.
 const TIMEOUT_MICROS: u64 = 30_000_000;
 pub(super) const AGAIN: Error = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
@@ -166,6 +168,21 @@ impl<'a> Client<'a> {
     /// Polls for the first message at or after `offset`.
     pub(super) fn first_from(&mut self, partition: Partition, offset: u64) -> Outcome<Polled> {
         self.poll(partition, (PollingKind::Offset, offset), 1, 0)
+    }
+
+    pub(super) fn page(
+        &mut self,
+        partition: Partition,
+        from: u64,
+        amount: Amount,
+    ) -> Outcome<Page> {
+        let polled = match amount {
+            Amount::One => self.first_from(partition, from),
+            Amount::Bytes(bytes) => {
+                self.poll(partition, (PollingKind::Offset, from), PAGE_COUNT, bytes)
+            }
+        };
+        Ok(polled?.page)
     }
 
     /// Polls for the message that is `count` messages before the end, or else for the oldest. The

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
 
+use super::checkpoint::Salt;
 use super::page::Batch;
+use super::source::Partition;
 use crate::tools::commands::produce::stop::Stop;
 use crate::tools::progress::Progress;
 
@@ -33,6 +35,10 @@ pub(super) struct Context<'a> {
     pub(super) group: String,
     /// The consumer whose offsets at the source make retention wait; 0 until the target exists.
     pub(super) consumer: u32,
+    /// Whether the target has the checkpoint group.
+    pub(super) has_begun: bool,
+    /// The incarnation of the source's partition 0.
+    pub(super) first_incarnation: u64,
     pub(super) follows: bool,
     pub(super) accepts_missing: bool,
     pub(super) source_reports_purges: bool,
@@ -51,6 +57,10 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     pub(super) fn is_halted(&self) -> bool {
         self.has_failed.load(Relaxed) || self.stop.has_come()
+    }
+
+    pub(super) fn salt(&self, source: Partition) -> Salt {
+        Salt::new(source.incarnation, self.first_incarnation)
     }
 
     pub(super) fn page_bytes(&self) -> usize {

@@ -1,7 +1,5 @@
 //! A running cluster of Biplane as the source of a copy.
 
-use biplane_wire::PollingKind;
-
 use super::client::{Client, OffsetKey};
 use super::description::Description;
 use super::failure::{Failure, Result};
@@ -13,8 +11,6 @@ use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::connect::{Attempts, Cluster};
 use crate::tools::names::Target;
 
-/// A poll is limited by its bytes, so this only has to be high.
-const POLL_COUNT: u32 = 1 << 20;
 /// A source with a full disk refuses every store, and must still be copied.
 const PIN_ATTEMPTS: usize = 4;
 
@@ -83,13 +79,7 @@ impl Reader for Client<'_> {
     }
 
     fn read(&mut self, partition: Partition, from: u64, amount: Amount) -> Result<Page> {
-        let polled = match amount {
-            Amount::One => self.first_from(partition, from),
-            Amount::Bytes(bytes) => {
-                self.poll(partition, (PollingKind::Offset, from), POLL_COUNT, bytes)
-            }
-        };
-        Ok(polled.map_err(Failure::Source)?.page)
+        self.page(partition, from, amount).map_err(Failure::Source)
     }
 
     fn pin(&mut self, partition: Partition, consumer: u32, last_read: Option<u64>) -> Result<bool> {

@@ -1,10 +1,6 @@
 //! A server that speaks only protocol 0.11, such as Apache Iggy 0.9, as the source of a copy.
-//!
-//! That protocol limits a poll by its count alone, and has nothing that shows a purge. So a reader
-//! adapts the count to the size of the messages, and begins each poll with the last message of the
-//! poll before it, which must not have changed.
+//! [`super::iggy_reader`] reads its messages.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,9 +19,10 @@ use parking_lot::Mutex;
 use super::client::{OffsetKey, Polled, poll_request};
 use super::description::{Description, end_of};
 use super::failure::{Failure, Result};
-use super::page::{Fingerprint, Page};
+use super::iggy_reader::{Counts, IggyReader, Requests};
+use super::page::Page;
 use super::positions::{Group, Owner, Positions};
-use super::source::{self, Amount, Bounds, Partition, READERS_MAX, Reader, Source, choose};
+use super::source::{self, Partition, READERS_MAX, Reader, Source, choose};
 use crate::driver::net::hosts::parse_address;
 use crate::tools::commands::topic_address::FAILOVER_TIMEOUT;
 use crate::tools::connect::link::{self, Client, Link};
@@ -36,9 +33,10 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Only a leader stores offsets, and a follower must not delay the copy.
 const PIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// The count of a poll grows by at most this factor, since later messages may be larger.
-const COUNT_GROWTH_MAX: u64 = 8;
-const COUNT_MAX: u64 = 10_000;
+/// How often a read is tried whose answer contradicts the topic's counts.
+const READ_ATTEMPTS_MAX: u32 = 25;
+/// How often an offset must be absent. Apache Iggy gives the same answer if it cannot read one.
+const ABSENT_ANSWERS: usize = 3;
 
 /// How to reach the server.
 pub(super) struct Server {
@@ -118,6 +116,9 @@ pub(super) struct IggySource {
     stream_name: String,
     ids: (Identifier<'static>, Identifier<'static>),
     created_at: u64,
+    /// The counts of each partition, and when they were requested. The readers share them, since
+    /// one answer has all partitions.
+    counts: Mutex<(Instant, Vec<Counts>)>,
 }
 
 impl IggySource {
@@ -156,6 +157,7 @@ impl IggySource {
             stream_name: stream.name.to_string(),
             ids: (Identifier::Numeric(stream.id), Identifier::Numeric(id)),
             created_at: created_at.ok_or_else(|| missing(Kind::Topic, topic))?,
+            counts: Mutex::new((Instant::now(), Vec::new())),
         })
     }
 
@@ -164,10 +166,37 @@ impl IggySource {
         let request = TopicRequest { stream, topic }.encode();
         self.connection.lock().read(code, &request)
     }
-}
 
-impl Source for IggySource {
-    fn describe(&self) -> Result<Description> {
+    fn reader(&self) -> IggyReader<IggyRequests<'_>> {
+        let server = Arc::clone(&self.connection.lock().server);
+        IggyReader::new(IggyRequests {
+            source: self,
+            connection: Connection { server, link: None },
+        })
+    }
+
+    /// Returns a group's last stored offset.
+    fn offset(&self, group: u32, partition: u32) -> Result<Option<u64>> {
+        let request = GetConsumerOffset {
+            consumer: Consumer {
+                kind: ConsumerKind::Group,
+                id: Identifier::Numeric(group),
+            },
+            stream: self.ids.0,
+            topic: self.ids.1,
+            partition: OptionalPartition(Some(partition)),
+        };
+        let mut connection = self.connection.lock();
+        let reply = connection.read(ClientCode::GetConsumerOffset, &request.encode())?;
+        match reply.body() {
+            [] => Ok(None),
+            body => Ok(Some(decode::<ConsumerOffset>(body)?.stored_offset)),
+        }
+    }
+
+    /// Describes the topic, and notes its `counts`.
+    fn describe_with(&self, counts: &mut (Instant, Vec<Counts>)) -> Result<Description> {
+        let requested = Instant::now();
         let reply = self.read_of_topic(ClientCode::GetTopic)?;
         if reply.body().is_empty() {
             return Err(source::deleted());
@@ -176,10 +205,15 @@ impl Source for IggySource {
         if topic.created_at != self.created_at {
             return Err(source::deleted());
         }
-        let partitions = partitions.iter().map(|it| {
+        let counted = partitions.iter().map(|it| Counts {
+            end: end_of(it.current_offset, it.messages_count > 0),
+            messages: it.messages_count,
+            bytes: it.size,
+        });
+        *counts = (requested, counted.collect());
+        let partitions = partitions.iter().zip(&counts.1).map(|(it, counts)| {
             let (id, incarnation) = (it.id, it.created_at);
-            let end = end_of(it.current_offset, it.messages_count > 0);
-            (Partition { id, incarnation }, end)
+            (Partition { id, incarnation }, counts.end)
         });
         let description = Description {
             stream: self.stream_name.clone(),
@@ -196,29 +230,39 @@ impl Source for IggySource {
         );
         Ok(description.with_stored_options(topic.explicit_options.0.iter(), in_effect))
     }
+}
+
+impl Source for IggySource {
+    fn describe(&self) -> Result<Description> {
+        self.describe_with(&mut self.counts.lock())
+    }
 
     /// The protocol cannot list the consumers outside a group.
     fn positions(&self) -> Result<Positions> {
-        let mut positions = Positions::default();
+        let (mut positions, mut absent) = (Positions::default(), Vec::new());
         let reply = self.read_of_topic(ClientCode::GetConsumerGroups)?;
         for group in decode_all::<ConsumerGroupRecord<'_>>(reply.body())? {
             positions.add_group(group.name.as_str(), Group::default());
-            for partition in 0..group.partitions_count {
-                let request = GetConsumerOffset {
-                    consumer: Consumer {
-                        kind: ConsumerKind::Group,
-                        id: Identifier::Numeric(group.id),
-                    },
-                    stream: self.ids.0,
-                    topic: self.ids.1,
-                    partition: OptionalPartition(Some(partition)),
+            let partitions = 0..group.partitions_count;
+            absent.extend(partitions.map(|id| (id, group.id, group.name.to_string())));
+        }
+        let mut reader = self.reader();
+        for round in 0..ABSENT_ANSWERS {
+            for (id, group, name) in std::mem::take(&mut absent) {
+                // This waits until a partition that has messages answers again.
+                let has_messages = || {
+                    self.counts
+                        .lock()
+                        .1
+                        .get(id as usize)
+                        .is_some_and(|it| it.messages > 0)
                 };
-                let mut connection = self.connection.lock();
-                let reply = connection.read(ClientCode::GetConsumerOffset, &request.encode())?;
-                if !reply.body().is_empty() {
-                    let last = decode::<ConsumerOffset>(reply.body())?.stored_offset;
-                    let owner = Owner::Group(group.name.to_string());
-                    positions.add(partition, owner, last.saturating_add(1));
+                if round == 1 && has_messages() {
+                    reader.bounds(Partition { id, incarnation: 0 })?;
+                }
+                match self.offset(group, id)? {
+                    Some(last) => positions.add(id, Owner::Group(name), last.saturating_add(1)),
+                    None => absent.push((id, group, name)),
                 }
             }
         }
@@ -226,15 +270,7 @@ impl Source for IggySource {
     }
 
     fn readers(&self) -> Result<Vec<Box<dyn Reader + '_>>> {
-        let server = Arc::clone(&self.connection.lock().server);
-        let reader = |_| {
-            let server = Arc::clone(&server);
-            Box::new(IggyReader {
-                connection: Connection { server, link: None },
-                ids: self.ids,
-                partitions: HashMap::new(),
-            }) as Box<dyn Reader>
-        };
+        let reader = |_| Box::new(self.reader()) as Box<dyn Reader>;
         Ok((0..READERS_MAX).map(reader).collect())
     }
 
@@ -247,76 +283,60 @@ impl Source for IggySource {
     }
 }
 
-/// What a reader remembers of a partition.
-#[derive(Default)]
-struct History {
-    /// The newest message that it has read, with its offset.
-    newest: Option<(u64, Fingerprint)>,
-    /// The count of the next poll, less one.
-    count: u64,
-}
-
-struct IggyReader {
+struct IggyRequests<'a> {
+    source: &'a IggySource,
     connection: Connection,
-    ids: (Identifier<'static>, Identifier<'static>),
-    partitions: HashMap<u32, History>,
 }
 
-impl IggyReader {
-    fn poll(&mut self, partition: u32, from: u64, count: u64) -> Result<Polled> {
+impl Requests for IggyRequests<'_> {
+    fn poll(&mut self, partition: u32, from: u64, count: u64, retries: bool) -> Result<Polled> {
+        let timeout = if retries {
+            FAILOVER_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
         let strategy = (PollingKind::Offset, from);
-        let request = poll_request(self.ids, partition, strategy, count as u32).encode();
-        let reply = self.connection.read(ClientCode::PollMessages, &request)?;
+        let request = poll_request(self.source.ids, partition, strategy, count as u32).encode();
+        let code = ClientCode::PollMessages.as_u32();
+        let read = |link: &mut Link| link.read(code, Context::default(), &request);
+        let reply = self.connection.request(timeout, read);
+        let reply = reply.map_err(Failure::Source)?;
         let head: PolledMessages<'_> = decode(reply.body())?;
         let end = end_of(head.current_offset, head.messages_count > 0);
         let page = Page::of_reply(reply, PolledMessages::HEAD_SIZE, from);
         let page = page.map_err(Failure::Source)?;
         Ok(Polled { page, end })
     }
-}
 
-impl Reader for IggyReader {
-    fn bounds(&mut self, partition: Partition) -> Result<Bounds> {
-        let polled = self.poll(partition.id, 0, 1)?;
-        Ok(Bounds::of(&polled.page, polled.end))
+    fn counts(&mut self, partition: u32) -> Result<Counts> {
+        let began = Instant::now();
+        let mut counts = self.source.counts.lock();
+        if counts.0 < began {
+            self.source.describe_with(&mut counts)?;
+        }
+        let found = counts.1.get(partition as usize).copied();
+        found.ok_or_else(|| {
+            Failure::Mismatch(format!("partition {partition} of the source was deleted"))
+        })
     }
 
-    fn read(&mut self, Partition { id, .. }: Partition, from: u64, amount: Amount) -> Result<Page> {
-        let history = self.partitions.entry(id).or_default();
-        let overlap = history.newest.filter(|(offset, _)| offset + 1 == from);
-        let count = match amount {
-            Amount::One => 1,
-            Amount::Bytes(_) => history.count + 1,
-        };
-        let start = overlap.map_or(from, |(offset, _)| offset);
-        let page = self.poll(id, start, count + from - start)?.page;
-        if let Some(((offset, expected), first)) = overlap.zip(page.first())
-            && first.offset == offset
-            && first.fingerprint() != expected
-        {
-            return Err(Failure::Mismatch(format!(
-                "the source was purged: partition {id} has another message at offset {offset}"
-            )));
-        }
-        let history = self.partitions.entry(id).or_default();
-        if let Some((index, last)) = page.records().enumerate().last() {
-            if history
-                .newest
-                .is_none_or(|(offset, _)| offset < last.offset)
-            {
-                history.newest = Some((last.offset, last.fingerprint()));
-            }
-            if let Amount::Bytes(bytes) = amount {
-                let fitting = (bytes / page.bytes().len().div_ceil(index + 1)) as u64;
-                history.count = fitting.clamp(1, COUNT_MAX.min(count * COUNT_GROWTH_MAX)) - 1;
-            }
-        }
-        Ok(page.starting_at(from))
+    fn earlier_counts(&self, partition: u32) -> Counts {
+        let counts = self.source.counts.lock();
+        counts
+            .1
+            .get(partition as usize)
+            .copied()
+            .unwrap_or_default()
     }
 
-    fn pin(&mut self, partition: Partition, consumer: u32, last_read: Option<u64>) -> Result<bool> {
+    fn pause(&mut self, attempts: u32) -> bool {
+        std::thread::sleep(PAUSE);
+        attempts < READ_ATTEMPTS_MAX
+    }
+
+    fn pin(&mut self, partition: u32, consumer: u32, last_read: Option<u64>) -> Result<bool> {
         let key = OffsetKey::Consumer(consumer);
-        let (operation, body) = key.encode_write(self.ids, partition.id, last_read);
+        let (operation, body) = key.encode_write(self.source.ids, partition, last_read);
         let write = |link: &mut Link| link.replicate(operation, Context::default(), &[], &body);
         source::is_pinned(self.connection.request(PIN_TIMEOUT, write).map(drop)).map_err(|error| {
             if error.is_transient() {

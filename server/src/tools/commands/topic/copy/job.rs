@@ -175,6 +175,7 @@ impl<'a> Job<'a> {
             });
         }
         self.assign(found);
+        self.cx.has_begun = target.has_group(&self.cx.group)?;
         self.visit_all(|partition, links, cx| partition.locate(links, cx).map(drop))
     }
 
@@ -203,7 +204,10 @@ impl<'a> Job<'a> {
                 target
             }
         };
-        target.ensure_checkpoint_group(&self.cx.group)?;
+        // A refused creation would be a warning in the audit log at every run.
+        if !std::mem::replace(&mut self.cx.has_begun, true) {
+            target.ensure_group(&self.cx.group)?;
+        }
         self.forget_routes();
         // A purge of the target must not leave the source with the offsets of an earlier run.
         let mut identity = self.target_description.clone();

@@ -15,8 +15,6 @@ const ORIGIN_SPAN_MAX: u64 = u32::MAX as u64;
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a> {
     pub(super) offset: u64,
-    /// The offset of the first message of the batch that it was sent in.
-    pub(super) batch_offset: u64,
     id: u128,
     origin_timestamp: u64,
     payload: &'a [u8],
@@ -111,7 +109,6 @@ impl Page {
             let header = batch.header();
             batch.frames().map(move |frame| Record {
                 offset: batch.offset_of(&frame),
-                batch_offset: header.base_offset(),
                 id: frame.header.id(),
                 origin_timestamp: header
                     .origin_timestamp()

@@ -17,8 +17,9 @@ use super::client::{AGAIN, Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
 use super::page::Batch;
+use super::pair::Pair;
 use super::positions::{Owner, PositionCopy, PositionSync, Problem};
-use super::resume::{Found, Knowledge, Pair};
+use super::resume::Knowledge;
 use super::source::{Amount, Partition, Reader};
 use crate::tools::connect::{Attempts, Error, Outcome};
 use crate::tools::words;
@@ -126,21 +127,28 @@ impl PartitionCopy {
             return Ok(cursor);
         }
         let known = Knowledge {
-            group: &cx.group,
+            target: self.target,
+            salt: cx.salt(self.source),
             earlier: self.cursor,
-            doubts_suggested_end: self.doubts_suggested_end,
+            has_begun: cx.has_begun,
+            accepts_missing: cx.accepts_missing,
+            source_reports_purges: cx.source_reports_purges,
         };
         let found = loop {
-            match self.pair(links).find_cursor(&known)? {
+            let mut pair = self.pair(links);
+            match pair.find_cursor(&cx.group, known, self.doubts_suggested_end)? {
                 Some(found) => break found,
                 None if cx.is_halted() => return Err(Failure::Stopped),
                 None => {}
             }
         };
-        let mut cursor = found.cursor;
-        cursor.next = self.check_source(&found, cx)?;
+        if let Some((offsets, finding)) = &found.place.accepted {
+            words::complain(finding);
+            cx.tally.missing.fetch_add(*offsets, Relaxed);
+        }
+        let (cursor, stored, source) = (found.cursor(), found.state.checkpoint, found.state.source);
         if self.cursor.is_none() || cx.follows {
-            self.until = self.until.max(found.source.end);
+            self.until = self.until.max(source.end);
         }
         let is_same = self.cursor == Some(cursor);
         if !is_same {
@@ -148,59 +156,17 @@ impl PartitionCopy {
             self.confirms_checkpoint = true;
             self.positions.restart_at(cursor.next);
         }
-        self.began_empty = found.stored.is_none() && found.source.end == 0;
+        self.began_empty = stored.is_none() && source.end == 0;
         // A checkpoint that is not confirmed is stored again before the next batch.
-        let is_current = found.stored.is_some_and(|it| it.was_stored_at(cursor.end));
         let is_confirmed = if found.is_guess {
-            is_same && self.stored == found.stored
+            is_same && self.stored == stored
         } else {
-            is_current
+            stored.is_some_and(|it| it.proven_at(cursor.end, known.salt).is_some())
         };
-        self.stored = found.stored.filter(|_| is_confirmed);
+        self.stored = stored.filter(|_| is_confirmed);
         self.cursor = Some(cursor);
         self.is_stale = false;
         Ok(cursor)
-    }
-
-    /// Checks that the source can go on at the cursor. Returns the offset at which it does.
-    fn check_source(&self, found: &Found, cx: &Context<'_>) -> Result<u64> {
-        let (id, source) = (self.source.id, found.source);
-        let Cursor { next, end } = found.cursor;
-        if next < source.oldest {
-            let lost = words::offsets(&(next..source.oldest));
-            let finding = format!(
-                "partition {id} of the source no longer has {lost}, which the copy has not read. \
-                 Retention has deleted them, or they were skipped in a crash or a restore"
-            );
-            if !cx.accepts_missing {
-                return Err(Failure::Mismatch(format!(
-                    "{finding}. To go on without them, add --accept-missing"
-                )));
-            }
-            words::complain(finding);
-            cx.tally.missing.fetch_add(source.oldest - next, Relaxed);
-            return Ok(source.oldest);
-        }
-        // A source whose only message has expired reports the end 0.
-        let is_beyond = next > source.end.max(1);
-        // Within one incarnation, only a crash takes messages back, and it never reuses offsets. So
-        // the copy can go on if it has itself written all that the target has.
-        let has_no_foreign = found.stored.is_some_and(|it| it.was_stored_at(end));
-        let is_own = self.cursor == Some(found.cursor) || cx.accepts_missing && has_no_foreign;
-        if is_beyond && !(is_own && cx.source_reports_purges) {
-            let crash = if cx.source_reports_purges {
-                "the source is an older backup, or it has lost them in a crash. After a crash, add \
-                 --accept-missing"
-            } else {
-                "the source was purged"
-            };
-            return Err(Failure::Mismatch(format!(
-                "partition {id} of the target has messages beyond the source's end, {}. Another \
-                 client has written them, or {crash}",
-                source.end
-            )));
-        }
-        Ok(next)
     }
 
     /// Returns the result of a conditional write, or `None` after a failure that the copy can
@@ -234,7 +200,8 @@ impl PartitionCopy {
 
     /// Stores the checkpoint for `cursor`. Returns false if the cursor has become stale.
     fn store(&mut self, cursor: Cursor, writer: &mut Client<'_>, cx: &Context<'_>) -> Result<bool> {
-        let (key, checkpoint) = (OffsetKey::External(&cx.group), Checkpoint::of(cursor));
+        let key = OffsetKey::External(&cx.group);
+        let checkpoint = Checkpoint::of(cursor, cx.salt(self.source));
         let outcome = writer.write_offset(self.target, key, Some(checkpoint.0), Some(cursor.end));
         let is_stored = self.settle(outcome, writer)?.is_some();
         if is_stored {
@@ -246,7 +213,7 @@ impl PartitionCopy {
 
     /// Whether the stored checkpoint leads from the target's end to the source's next offset.
     fn has_checkpoint_for(&self, cursor: Cursor) -> bool {
-        self.stored.and_then(|it| it.next_at(cursor.end)) == Some(cursor.next)
+        self.stored.is_some_and(|it| it.shift() == cursor.shift())
     }
 
     /// Brings the checkpoint, the source's offset and the consumers' positions up to date. If that
@@ -264,7 +231,7 @@ impl PartitionCopy {
             cursor.next = u64::from(links.reader.bounds(self.source)?.end == 0);
             self.cursor = Some(cursor);
         }
-        if self.stored != Some(Checkpoint::of(cursor))
+        if self.stored != Some(Checkpoint::of(cursor, cx.salt(self.source)))
             && !self.store(cursor, &mut links.writer, cx)?
         {
             return Ok(());

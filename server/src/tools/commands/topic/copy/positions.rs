@@ -17,7 +17,7 @@ use super::checkpoint::Cursor;
 use super::client::{Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
-use super::resume::Pair;
+use super::pair::Pair;
 use super::source::{self, Amount, Partition};
 use super::target::Target;
 use crate::tools::commands::checkpoint_group::is_checkpoint_group;

@@ -134,12 +134,8 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Looks first, because a refused creation would be a warning in the audit log at every run.
-    pub(super) fn ensure_checkpoint_group(&self, name: &str) -> Result<()> {
-        if self.topic.has_group(name).map_err(Failure::Target)? {
-            return Ok(());
-        }
-        self.ensure_group(name)
+    pub(super) fn has_group(&self, name: &str) -> Result<bool> {
+        self.topic.has_group(name).map_err(Failure::Target)
     }
 
     pub(super) fn ensure_group(&self, name: &str) -> Result<()> {
