@@ -148,7 +148,8 @@ impl<R: Requests> IggyReader<R> {
         if offsets.start > 0 && offsets.start < oldest {
             return Ok(offsets.end == oldest);
         }
-        let gaps = &mut self.partitions.entry(id).or_default().gaps;
+        let History { newest, gaps, .. } = self.partitions.entry(id).or_default();
+        let follows_a_message = newest.is_some_and(|(offset, _)| offset + 1 == offsets.start);
         if gaps
             .iter()
             .any(|it| it.contains(&offsets.start) && it.end == offsets.end)
@@ -162,12 +163,14 @@ impl<R: Requests> IggyReader<R> {
             .filter(|it| it.start >= oldest);
         let absent: u64 = later.map(|it| it.end.saturating_sub(it.start)).sum();
         let expected = counts.end.saturating_sub(oldest + absent);
-        if counts.messages == expected {
+        // If the gap began earlier, that part could make up for messages that were left out.
+        let is_proven = counts.messages == expected && (new_gap.is_empty() || follows_a_message);
+        if is_proven {
             gaps.extend(Some(new_gap).filter(|it| !it.is_empty()));
-        } else if counts.messages < expected && may_search {
+        } else if counts.messages <= expected && may_search {
             self.search_gaps(id, counts)?;
         }
-        Ok(counts.messages == expected)
+        Ok(is_proven)
     }
 
     /// Reads the whole partition, and notes its gaps if no counted message was left out.

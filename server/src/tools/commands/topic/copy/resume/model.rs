@@ -10,7 +10,6 @@ use crate::tools::commands::topic::copy::client::Polled;
 use crate::tools::commands::topic::copy::iggy_reader::{Counts, IggyReader, Requests};
 use crate::tools::commands::topic::copy::source::Reader;
 
-const SEEDS: u64 = 3000;
 const STEPS: usize = 40;
 /// The offsets that a crash skips.
 const JUMP: u64 = 1000;
@@ -361,15 +360,25 @@ impl World {
     }
 }
 
-#[test]
-fn a_run_that_completes_is_exact_whatever_has_happened() {
+fn check_with_faults(seeds: u64) {
     let mut complete = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let mut random = Prng::new(!seed);
         let faults = FAULTS.into_iter().filter(|_| random.next_u64() % 10 < 3);
         complete += World::new(seed, faults.collect()).play(seed).0;
     }
-    assert!(complete > SEEDS, "only {complete} runs have completed");
+    assert!(complete > seeds, "only {complete} runs have completed");
+}
+
+#[test]
+fn a_run_that_completes_is_exact_whatever_has_happened() {
+    check_with_faults(500);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_run_that_completes_is_exact_with_many_seeds() {
+    check_with_faults(10_000);
 }
 
 #[test]
@@ -381,7 +390,7 @@ fn no_run_fails_while_the_source_has_all_that_the_target_has_had() {
         &[SourceGap, TargetCrash],
         &[TargetPurge],
     ] {
-        for seed in 0..SEEDS / 10 {
+        for seed in 0..100 {
             let mut world = World::new(seed, faults.to_vec());
             // A gap before a partition's first message looks like deleted messages.
             world.source.append(0);
