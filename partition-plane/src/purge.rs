@@ -5,6 +5,9 @@
 //! numbering, and any other restarts at 0. The primary decides, and its marker names the *start*:
 //! the offset of the next message.
 //!
+//! Retention must go on waiting for the consumer groups whose offsets a purge removes. So the
+//! primary then stores "nothing read yet" for each of them.
+//!
 //! A purge commits in the metadata group, and each replica learns of it at a different time. But
 //! all replicas must purge at the same op. So the primary stops assigning offsets and puts a marker
 //! into its log (see [`Marker::Purge`]), and each replica purges when it applies that marker. Until
@@ -20,9 +23,9 @@ use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
 use biplane_wire::Op;
 
-use crate::format::consumer_offsets;
+use crate::format::consumer_offsets::{self, ConsumerKey, Meaning};
 use crate::format::marker::Marker;
-use crate::format::own_request::SERVER_REQUEST_TOKEN;
+use crate::format::own_request::{self, SERVER_REQUEST_TOKEN};
 use crate::format::paths;
 use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::{Segment, Segments};
@@ -53,6 +56,9 @@ pub(crate) struct Purge {
     since: u64,
     /// The purge whose marker is next to be applied. An earlier purge may still be running.
     reached_marker: Option<PurgeTarget>,
+    /// The "nothing read yet" keys that are still to be stored. Backups have them too, in case the
+    /// primary fails first.
+    unheld_groups: Vec<ConsumerKey>,
 }
 
 /// The op, the generation and the start of one purge.
@@ -108,7 +114,7 @@ impl Purge {
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_due() || self.applied > self.committed)
+        while_busy(self.is_due() || self.applied > self.committed || !self.unheld_groups.is_empty())
     }
 
     /// Returns the purge generation of the files.
@@ -228,7 +234,7 @@ impl Purge {
                 return self.reached_marker.map(PurgeEvent::Due);
             }
             Stage::Idle if self.applied > self.committed => return self.check_generation(cx),
-            Stage::Idle if !self.has_unapplied() => {}
+            Stage::Idle if !self.has_unapplied() => self.hold_for_groups(part, cx),
             Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
             // The mutation makes a backup purge without waiting for the marker.
             Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
@@ -295,15 +301,33 @@ impl Purge {
     /// Proposes the purge marker on the primary, once that has applied its whole log. Any other op
     /// may already be the marker, or may change the start.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
-        let replica = &part.replica;
-        if replica.has_applied_view()
-            && replica.commit_min() >= replica.op_head()
-            && replica.status().requests_queued == 0
-        {
+        if has_applied_log(part) {
             let (generation, start) = (self.committed, start_after_purge(part, cx));
             let marker = Marker::Purge { generation, start }.request_frame(part.id());
             // If the marker is rejected, a later tick proposes it again.
             let _ = part.admit(SERVER_REQUEST_TOKEN, marker, cx);
+        }
+    }
+
+    /// Stores "nothing read yet" for the groups that have no position since the purge.
+    fn hold_for_groups(&mut self, part: &mut Partition, cx: &mut Context) {
+        self.unheld_groups
+            .retain(|key| !part.state.offsets.is_stored(*key));
+        if !part.replica.is_normal() || part.replica.is_primary() {
+            self.since = cx.now;
+        }
+        // A primary that has got the purge by a state transfer does not know the groups.
+        let is_overdue = cx.now - self.since >= 2 * u64::from(cx.timers.heartbeat);
+        if is_overdue || !cx.peers.all_support_kept_numbering {
+            self.unheld_groups.clear();
+        }
+        // An op in flight may be a group's own store, which must not be undone.
+        if !self.unheld_groups.is_empty() && part.replica.is_primary() && has_applied_log(part) {
+            for key in &self.unheld_groups {
+                let request = own_request::frame(part.id(), 1, *key, Some(0));
+                // If the request is rejected, a later tick proposes it again.
+                let _ = part.propose(SERVER_REQUEST_TOKEN, request, cx);
+            }
         }
     }
 
@@ -387,6 +411,17 @@ impl Purge {
         steps.extend(paths.record_purge(generation, op, spec.created_revision));
 
         *segments = Segments::fresh(start, spec.options.segment_size);
+        let unheld = state
+            .offsets
+            .committed_all()
+            .into_iter()
+            .filter_map(|(key, _)| match (key.owner(), key.meaning()) {
+                (ConsumerKey::Group(id), Meaning::LastRead | Meaning::NothingRead) => {
+                    ConsumerKey::of_group(id, Meaning::NothingRead)
+                }
+                _ => None,
+            });
+        self.unheld_groups.extend(unheld);
         state.offsets.clear();
         if let Some((key, offset)) = consumer_offsets::after_purge(start) {
             state.offsets.restore(key, offset);
@@ -431,6 +466,7 @@ impl Purge {
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
             self.applied = target.generation;
+            self.since = cx.now;
             self.stage = Stage::Idle;
             self.confirming_round = None;
             part.state.withheld_acks.resume(WithholdReason::Purge);
@@ -440,6 +476,14 @@ impl Purge {
             self.stage = Stage::Idle;
         }
     }
+}
+
+/// Whether no op is in flight or queued.
+fn has_applied_log(part: &Partition) -> bool {
+    let replica = &part.replica;
+    replica.has_applied_view()
+        && replica.commit_min() >= replica.op_head()
+        && replica.status().requests_queued == 0
 }
 
 /// Returns the offset at which the partition continues if it is purged at its applied op. The

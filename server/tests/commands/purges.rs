@@ -7,12 +7,15 @@ use iggy::prelude::*;
 use serde_json::Value;
 
 use super::site::{Site, numbers};
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::{sdk, wait_until};
 
 /// Starts a single node, and waits for the feature level at which a purge keeps the numbering.
 fn site() -> Site {
-    let site = Site::start(1);
+    let site = Site::of(Deployment::new(Setup {
+        sections: "[data_maintenance.messages]\ninterval = \"200ms\"".to_owned(),
+        ..Setup::new(1)
+    }));
     wait_until("feature level 6", LIMIT, || {
         let status = site
             .call(0, site.token(), "GET /status", &Value::Null)
@@ -72,4 +75,24 @@ fn a_purged_topic_that_had_a_group_is_restored_from_a_backup() {
         assert_eq!(site.run("consume s t --group g"), numbers(read..count));
         assert_eq!(site.run("consume s t --group new"), numbers(0..count));
     }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn retention_waits_for_a_group_after_a_purge_too() {
+    let site = site();
+    site.run("topic create s unread --retention 1s");
+    site.produce("s t --create", numbers(0..10));
+    site.run("consume s t --group g");
+    site.run("topic alter s t --retention 1s --yes");
+    site.run("topic purge s t --yes");
+    site.run("topic purge s t --yes");
+    for topic in ["t", "unread", "unread"] {
+        site.produce(&format!("s {topic}"), numbers(0..100));
+        wait_until("the expiry", LIMIT, || {
+            let left = site.run("consume s unread");
+            left.is_empty().then_some(()).ok_or(left)
+        });
+    }
+    assert_eq!(site.run("consume s t --group g"), numbers(0..100));
 }
