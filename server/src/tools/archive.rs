@@ -109,9 +109,9 @@ pub(super) struct Manifest {
     /// Which generations stay.
     #[serde(default)]
     pub(super) keep: Keep,
-    /// Those that [`Keep::Daily`] keeps whatever their day.
-    #[serde(default, skip_serializing_if = "BeforeRemovals::is_empty")]
-    pub(super) before_removals: BeforeRemovals,
+    /// Those that [`Keep::Daily`] keeps whatever their day. Releases up to 0.7.0 write none.
+    #[serde(default)]
+    pub(super) before_removals: Option<BeforeRemovals>,
     /// Whether its run has compressed new chunks. Chunks of earlier runs keep their form.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) compresses: bool,

@@ -155,3 +155,37 @@ fn a_full_store_costs_the_oldest_generations_and_never_the_latest() {
     );
     succeeds(&mut s3.serves(program("verify", place())));
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_run_that_cannot_fit_gives_up_no_generation() {
+    let mut site = Site::with_topics(1);
+    let s3 = MockS3::start();
+    s3.state().quota = Some(20_000_000);
+    let run = |site: &Site| s3.serves(site.backup(place()));
+    site.send((TOPICS[0], 0), 10, 100);
+    succeeds(&mut run(&site));
+    site.purge(TOPICS[0]);
+    succeeds(&mut run(&site));
+    let generations = listed(&mut run(&site));
+    (0..6).for_each(|_| site.send((TOPICS[0], 0), 10, 1_000_000));
+    ends_with(1, &mut run(&site));
+    assert_eq!(listed(&mut run(&site)), generations);
+}
+
+#[test]
+fn runs_of_0_7_0_cost_no_generation_before_a_deletion_or_purge() {
+    let mut site = Site::with_topics(1);
+    let backup = site.path("backup");
+    site.send_to_all(3, 10);
+    let first = back_up(|| site.backup(&backup));
+    delete(&mut site, TOPICS[0]);
+    let second = back_up(|| site.backup(&backup));
+    site.purge(TOPICS[1]);
+    succeeds(&mut site.backup(&backup));
+    edit_manifest(&backup, |manifest| {
+        manifest.as_object_mut().unwrap().remove("before_removals");
+    });
+    succeeds(&mut site.backup(&backup));
+    assert_eq!(names(&backup)[1..], [second, first]);
+}

@@ -84,7 +84,17 @@ impl Manifest {
 
     /// Whether this generation keeps an earlier one because a deletion or a purge has followed it.
     pub(in crate::tools) fn is_before_removal(&self, earlier: &Generation) -> bool {
-        self.before_removals.contains_key(&earlier.number())
+        let kept = self.before_removals.as_ref();
+        kept.is_some_and(|it| it.contains_key(&earlier.number()))
+    }
+
+    /// Whether a partition of the `later` generation has none of the messages that it has here.
+    fn loses_a_partition_in(&self, later: &Self) -> bool {
+        let mut parts = self.partitions.iter().filter(|(_, it)| it.messages() > 0);
+        parts.any(|(group, part)| {
+            let then = later.partitions.get(group);
+            then.is_none_or(|it| it.end < part.end || it.first >= part.messages_end())
+        })
     }
 }
 
@@ -95,6 +105,30 @@ impl Archive {
         Ok(last.map(|last| last.keep).unwrap_or_default())
     }
 
+    /// The [`BeforeRemovals`] so far. Where runs of 0.7.0 have not recorded them, the manifests show
+    /// which generations have lost messages.
+    pub(super) fn before_removals(&self) -> Result<BeforeRemovals, ArchiveError> {
+        if let Some(recorded) = self.last_intact_head()?.and_then(|it| it.before_removals) {
+            return Ok(recorded);
+        }
+        let (mut kept, mut later) = (BeforeRemovals::new(), None::<Manifest>);
+        for generation in self.generations() {
+            let manifest = match self.manifest(generation) {
+                Err(error) if error.is_damage() => continue,
+                read => read?,
+            };
+            if let Some(later) = later.filter(|it| manifest.loses_a_partition_in(it)) {
+                kept.insert(manifest.number, later.began_at);
+            }
+            if let Some(recorded) = manifest.before_removals {
+                kept.extend(recorded);
+                break;
+            }
+            later = Some(manifest);
+        }
+        Ok(kept)
+    }
+
     /// The [`BeforeRemovals`] of a run that began `now`, and has found a removal after the
     /// generation `found`. The days count from then, since that generation may be older than they.
     pub(in crate::tools) fn next_before_removals(
@@ -102,8 +136,7 @@ impl Archive {
         found: Option<&Generation>,
         now: u64,
     ) -> Result<BeforeRemovals, ArchiveError> {
-        let last = self.last_intact_head()?;
-        let mut kept = last.map(|last| last.before_removals).unwrap_or_default();
+        let mut kept = self.before_removals()?;
         kept.retain(|_, at| now.saturating_sub(*at) < DAYS * DAY_MICROS);
         kept.extend(found.map(|name| (name.number(), now)));
         Ok(kept.into_iter().rev().take(BEFORE_REMOVALS_MAX).collect())

@@ -86,19 +86,23 @@ impl Archive {
     }
 
     /// For a run that has found the store full: removes and returns the generations beyond `keep`.
-    /// With `is_still_full`, the default also gives up its oldest one. The latest always stays, and
+    /// With `needs_more`, the default also gives up its oldest one. The latest always stays, and
     /// all do if it is damaged.
     pub(in crate::tools) fn give_up_generations(
         &mut self,
         keep: Keep,
-        is_still_full: bool,
+        needs_more: bool,
     ) -> Result<Vec<Generation>, ArchiveError> {
         let latest = match self.read(None) {
             Err(error) if error.is_damage() => return Ok(Vec::new()),
-            read => Manifest { keep, ..read?.0 },
+            read => Manifest {
+                keep,
+                before_removals: Some(self.before_removals()?),
+                ..read?.0
+            },
         };
         let mut surplus = latest.take_surplus(&mut self.earlier);
-        if is_still_full && keep == Keep::Daily {
+        if needs_more && keep == Keep::Daily {
             surplus.extend(self.earlier.pop());
         }
         self.remove_manifests(&surplus)?;
@@ -129,6 +133,15 @@ impl Archive {
             .partition(|name| name.starts_with(superseded::FOLDER));
         self.store.remove(&manifests)?;
         Ok(self.store.remove(&files)?)
+    }
+
+    /// The free space of a folder's volume. A bucket tells none.
+    pub(in crate::tools) fn free_bytes(&self) -> u64 {
+        let volume = self
+            .location
+            .folder()
+            .and_then(|it| rustix::fs::statvfs(it).ok());
+        volume.map_or(0, |it| it.f_bavail * it.f_frsize)
     }
 
     /// Makes runs leave the unused files of a folder in place, unless its volume is full. Pinning

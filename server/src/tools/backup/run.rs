@@ -195,10 +195,10 @@ fn attempt(
         began_at,
         number: archive.next_number(),
         keep,
-        before_removals: match keep {
+        before_removals: Some(match keep {
             Keep::Daily => archive.next_before_removals(before_removal, began_at)?,
             Keep::Newest(_) => BeforeRemovals::new(),
-        },
+        }),
         compresses: copier.compresses,
         key_fingerprint: client.keys().latest(),
         used_keys: client.keys(),

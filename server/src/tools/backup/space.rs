@@ -22,11 +22,13 @@ pub(super) fn free(
     plan: &Plan,
     is_still_full: bool,
 ) -> Result<Vec<Generation>, BackupError> {
-    let (_, snapshot) = client.metadata()?;
+    let (payload, snapshot) = client.metadata()?;
     let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
     let stored = archive.chunks()?;
     let compresses = plan.compresses(archive)?;
     let mut reusable = BTreeSet::new();
+    // The bytes that the run has yet to store, and those that it or the latest generation needs.
+    let (mut remaining, mut needed) = (0, 0);
     for (partition, primary) in client.primaries(&snapshot, &incarnations(&snapshot.state))? {
         let group = GroupId(partition.group);
         let last = earlier
@@ -55,6 +57,7 @@ pub(super) fn free(
                 }
             }
         }
+        let mut newest = last.filter(|_| copied_end > 0);
         for chunk in stored
             .get(&archive::folder_name(group))
             .into_iter()
@@ -63,10 +66,23 @@ pub(super) fn free(
             let has_usable_form = compresses || !chunk.is_compressed();
             if has_usable_form && chunk.end > copied_end && is_on_primary(chunk)? {
                 reusable.insert(chunk.file(group));
+                needed += chunk.stored_bytes();
+                newest = newest.into_iter().chain([chunk]).max_by_key(|it| it.end);
             }
         }
+        if let Some(chunk) = newest {
+            let messages = primary.lead.count(chunk.end..primary.lead.end);
+            remaining += messages * (chunk.stored_bytes() / (chunk.end - chunk.first).max(1));
+        }
     }
-    let given_up = archive.give_up_generations(plan.keep(archive)?, is_still_full)?;
+    needed += stored_bytes(earlier.parts.values().flat_map(|part| &part.chunks));
+    let snapshots = (archive.count() * payload.len()) as u64;
+    let obtainable = stored_bytes(stored.values().flatten()).saturating_sub(needed)
+        + snapshots
+        + archive.free_bytes();
+    // The estimate assumes that later messages are as large as the last ones that were stored.
+    let may_fit = remaining / 2 <= obtainable;
+    let given_up = archive.give_up_generations(plan.keep(archive)?, is_still_full && may_fit)?;
     // The run may still fail, and then prints no report.
     for name in &given_up {
         words::complain(format_args!(
@@ -80,4 +96,8 @@ pub(super) fn free(
         freed => freed?,
     }
     Ok(given_up)
+}
+
+fn stored_bytes<'a>(chunks: impl Iterator<Item = &'a Chunk>) -> u64 {
+    chunks.map(Chunk::stored_bytes).sum()
 }
