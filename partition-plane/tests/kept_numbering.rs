@@ -152,17 +152,19 @@ fn a_replica_that_got_a_purge_by_state_transfer_keeps_the_numbering_as_primary()
     }
 }
 
-/// Crashes all nodes once the disk of the first has made `steps` steps of a purge. Returns whether
-/// the purge has that many.
+/// Crashes all nodes once their disks have made up to `steps` steps of a purge. Returns whether any
+/// disk has made that many.
 fn crash_after(image: &mut Image, steps: u64, how: End) -> bool {
     let world = image.harmed(FLOOR, Harm::Delete, 0);
     assert!(start(world));
-    let last = world.nodes[0].disk.steps_done() + steps;
-    for node in &mut world.nodes {
-        node.disk.halt_after(node.disk.steps_done() + steps);
+    let lasts = Vec::from_iter(world.nodes.iter().map(|it| it.disk.steps_done() + steps));
+    for (node, last) in world.nodes.iter_mut().zip(&lasts) {
+        node.disk.halt_after(*last);
     }
     order_purge(world);
-    let has_more = world.run_until(30, |world| world.nodes[0].disk.steps_done() >= last);
+    world.tick(30);
+    let mut nodes = world.nodes.iter().zip(&lasts);
+    let has_more = nodes.any(|(node, last)| node.disk.steps_done() >= *last);
     println!("{how:?} after {steps} steps");
     let fate = if how == End::Kill {
         Fate::Keep

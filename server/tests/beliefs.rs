@@ -13,6 +13,8 @@ mod retention;
 
 use serde_json::json;
 
+use biplane_partition_plane::restore_jump::UNIT as RESTORE_UNIT;
+
 use crate::agreement::{command, one_leader_among};
 use crate::backup::site::{STREAM, Site};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
@@ -83,7 +85,12 @@ fn assert_all_serve(site: &mut Site, partition: (&str, u32), count: u64, size: u
         wait_until(&what, LIMIT / 4, || {
             let mut found = served(site, node, partition);
             for (offset, _) in &mut found {
-                *offset = site.cluster.outages.position(*offset)?;
+                // A restore continues at a multiple of the unit, behind the one message it has.
+                let since_restore = offset.checked_sub(RESTORE_UNIT).map(|it| it + 1);
+                *offset = site
+                    .cluster
+                    .outages
+                    .position(since_restore.unwrap_or(*offset))?;
             }
             (found == expected)
                 .then_some(())

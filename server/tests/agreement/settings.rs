@@ -95,6 +95,7 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
     site.send_to_all(1, 10);
     let change = json!({ "current_password": PASSWORD, "new_password": PASSWORD });
     site.call("PUT", "/users/0/password", change);
+    site.renew_token();
     assert_eq!(log_in(&mut site, 2, USER, "stray"), None);
     site.cluster.wait("the warning to end", |cluster| {
         let warnings = &cluster.report(0)?["warnings"];
@@ -168,7 +169,7 @@ fn an_empty_node_without_the_key_stays_out_and_is_told_why() {
     site.start();
     site.create_topics();
     replace_disk(&mut site, 1);
-    site.cluster.set(1, "IGGY_ENCRYPTION_ENABLED", "");
+    site.cluster.set(1, "IGGY_ENCRYPTION_ENABLED", "false");
     site.cluster.start(1);
     let reason = wait_reason(&mut site, 1, "settings_differ");
     assert_says(reason["message"].as_str().unwrap(), "encryption");

@@ -4,7 +4,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{done, http, rare_heartbeats, ready};
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::wait_until;
 
 const TOPIC: &str = "/streams/s/topics/t";
 
@@ -119,6 +120,11 @@ fn a_backup_that_cannot_forward_refuses_a_poll_with_auto_commit() {
     let next = "messages?kind=next&count=2&auto_commit=true";
     assert_eq!(site.poll(0, next), [0, 1]);
     site.token = site.cluster.renew_token(1);
+    wait_until("the auto-commit", LIMIT, || {
+        (site.stored(1) == Some(1))
+            .then_some(())
+            .ok_or(String::new())
+    });
     let line = format!("GET {TOPIC}/{next}");
     let refusal = http(&site.cluster, 1, &site.token, &line, Value::Null);
     assert_eq!((refusal.status, refusal.error_id()), (503, Some(58)));

@@ -15,9 +15,9 @@ use crate::support::wait_until;
 
 /// Commands that send no change to a cluster over HTTP, with all their subcommands. `bench` is a
 /// measurement, which a fault should end.
-const WITHOUT_CHANGES: &str = "dev,serve,config,profile,status,topics,lag,may-stop,verify,restore,\
-    recover,bench,inspect,completions,consume,topic list,topic describe,stream list,group list,\
-    group describe,user list,user describe,token list,export";
+const WITHOUT_CHANGES: &str = "dev,serve,init,config,profile,status,topics,lag,may-stop,verify,\
+    restore,recover,bench,inspect,completions,consume,topic list,topic describe,stream list,\
+    group list,group describe,user list,user describe,token list,export";
 
 /// What a proxy does with the first of equal changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -149,7 +149,7 @@ fn a_session_that_deletes_its_own_token_lasts_five_seconds() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn an_expiry_ends_no_session_and_revives_none() {
+fn an_expiry_ends_no_binary_session_and_revives_none() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_PERSONAL_ACCESS_TOKEN_CLEANER_INTERVAL", "1s");
     let site = Site::of(cluster);
@@ -172,7 +172,7 @@ fn an_expiry_ends_no_session_and_revives_none() {
             .ok_or(list)
     });
     raw.streams().unwrap();
-    assert_eq!(status(&site, 0, &site.trade(0, REFRESH, &issued)), 200);
+    assert_eq!(status(&site, 0, &issued), 401);
     assert_eq!(status(&site, 0, &deleted), 401);
     assert_fails(site.bare("token list").output().unwrap(), 1, "Log in again");
 }

@@ -219,7 +219,8 @@ fn no_request_is_answered_with_500_or_ends_a_node() {
         // What ends the only user's access would end the test's sense.
         let is_root = target.starts_with("/users/0")
             || target.starts_with("/users/iggy")
-            || target.starts_with("/users/me");
+            || target.starts_with("/users/me")
+            || target.starts_with("/users/logout");
         if is_root && method != "GET" {
             continue;
         }
