@@ -151,6 +151,12 @@ impl MetadataPlane {
         self.state().access.password_op(user_id).unwrap_or(0)
     }
 
+    /// Returns the second in which a user's password last changed, if that is recorded.
+    #[doc(hidden)]
+    pub fn password_time(&self, user_id: u32) -> Option<u64> {
+        self.state().access.password_time(user_id)
+    }
+
     /// Whether a user who has been deleted is known to have had this id.
     #[doc(hidden)]
     pub fn is_user_id_reused(&self, user_id: u32) -> bool {

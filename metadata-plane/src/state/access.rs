@@ -80,7 +80,8 @@ pub(crate) enum AccessChange {
     TokenDeleted(TokenMark),
     /// All sessions of this user end.
     SessionsEnded(u32),
-    PasswordChanged(u32),
+    /// The user, and the time in seconds if it is known.
+    PasswordChanged(u32, Option<u64>),
     UserDeleted(u32),
     /// The user, the logout, and the time in seconds.
     LoggedOut(u32, HttpLogout, u64),
@@ -91,8 +92,9 @@ pub(crate) struct AccessRecords {
     logins: BTreeMap<ClientId, Login>,
     /// By user: the op before which all of that user's sessions have ended.
     ended_before: BTreeMap<u32, u64>,
-    /// By user: the op of the last change of the password.
-    password_ops: BTreeMap<u32, u64>,
+    /// By user: the op of the last change of the password, and its time in seconds. 0.7.0 records
+    /// no time.
+    password_ops: BTreeMap<u32, (u64, Option<u64>)>,
     /// The ids that a deleted user has had.
     deleted_users: BTreeSet<u32>,
     /// By user.
@@ -110,7 +112,11 @@ impl AccessRecords {
     }
 
     pub(crate) fn password_op(&self, user_id: u32) -> Option<u64> {
-        self.password_ops.get(&user_id).copied()
+        Some(self.password_ops.get(&user_id)?.0)
+    }
+
+    pub(crate) fn password_time(&self, user_id: u32) -> Option<u64> {
+        self.password_ops.get(&user_id)?.1
     }
 
     pub(crate) fn was_deleted(&self, user_id: u32) -> bool {
@@ -131,7 +137,9 @@ impl AccessRecords {
                 }
             }
             AccessChange::SessionsEnded(user_id) => _ = self.ended_before.insert(user_id, op),
-            AccessChange::PasswordChanged(user_id) => _ = self.password_ops.insert(user_id, op),
+            AccessChange::PasswordChanged(user_id, time) => {
+                self.password_ops.insert(user_id, (op, time));
+            }
             AccessChange::UserDeleted(user_id) => {
                 self.deleted_users.insert(user_id);
                 self.password_ops.remove(&user_id);
@@ -164,14 +172,15 @@ impl AccessRecords {
         });
         let ended = self.ended_before.iter();
         let ended = ended.map(|(user_id, op)| (format!("ended {user_id}"), op.to_string()));
-        let passwords = self.password_ops.iter().map(|(user_id, op)| {
+        let passwords = self.password_ops.iter().map(|(user_id, (op, time))| {
             // 0.7.0 takes every record named "password" for root's.
             let kind = if *user_id == ROOT_USER_ID {
                 "password"
             } else {
                 "user-password"
             };
-            (format!("{kind} {user_id}"), op.to_string())
+            let time = time.map(|it| format!(" {it}")).unwrap_or_default();
+            (format!("{kind} {user_id}"), format!("{op}{time}"))
         });
         let deleted = self.deleted_users.iter();
         let deleted = deleted.map(|user_id| (format!("deleted {user_id}"), "0".to_owned()));
@@ -210,7 +219,8 @@ impl AccessRecords {
             }
             ("ended", user_id) => AccessChange::SessionsEnded(user_id.parse().ok()?),
             ("password" | "user-password", user_id) => {
-                AccessChange::PasswordChanged(user_id.parse().ok()?)
+                let time = fields.next().and_then(|it| it.parse().ok());
+                AccessChange::PasswordChanged(user_id.parse().ok()?, time)
             }
             // Applying the deletion would drop the records of the id's present user.
             ("deleted", user_id) => {
@@ -270,7 +280,11 @@ impl MetadataState {
             }
             Operation::ChangePassword => {
                 let user = ChangePassword::decode(body).ok()?.user;
-                self.users.user_id(&user).map(AccessChange::PasswordChanged)
+                let time = Some(header.timestamp() / 1_000_000);
+                Some(AccessChange::PasswordChanged(
+                    self.users.user_id(&user)?,
+                    time,
+                ))
             }
             Operation::DeleteUser => {
                 let user = UserRequest::decode(body).ok()?.user;

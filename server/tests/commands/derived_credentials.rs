@@ -13,7 +13,7 @@ use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::raw_client::v12::DetachedSession;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::{Credential, wait_until};
+use crate::support::{Credential, server, wait_until};
 
 const SECOND: u64 = 1_000_000;
 const TOO_LONG: u32 = ErrorCode::InvalidPersonalAccessTokenExpiry.as_u32();
@@ -225,4 +225,28 @@ fn a_cluster_with_a_copy_of_the_shared_secret_refuses_the_tokens_of_another() {
     for name in ["two", "one"] {
         assert_eq!(status(&start(name), 0, &token), 401, "{name}");
     }
+}
+
+#[test]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
+fn a_new_password_ends_the_http_tokens_of_the_last_release() {
+    let mut cluster = Deployment::new(Setup {
+        always_clustered: true,
+        program: server::old_program(),
+        ..Setup::new(1)
+    });
+    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "5");
+    let mut site = Site::of(cluster);
+    let password = site.secret("user create ada");
+    let token = site.http_token(0, "ada", &password);
+    site.cluster.stop_all();
+    site.cluster.install(0, &server::program_under_test());
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    assert!(trade(&site, REFRESH, &token).is_some());
+    printed(feed(
+        &mut site.command("user password ada --reset"),
+        b"second\n",
+    ));
+    assert_ended(&site, &token);
 }

@@ -284,19 +284,20 @@ impl<'a> Verifier<'a> {
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
         let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
-        let has_source = match token.source {
-            Some(source) => self.metadata.is_token_valid(user.id, source, is_own),
-            None => token
-                .login_op
-                .is_none_or(|op| op >= self.metadata.password_op(user.id)),
+        let changed_at = self.metadata.password_time(user.id);
+        let has_source = match (token.source, token.login_op) {
+            (Some(source), _) => self.metadata.is_token_valid(user.id, source, is_own),
+            (None, Some(op)) => op >= self.metadata.password_op(user.id),
+            // An older server's token does not name the op of its login.
+            (None, None) => changed_at.is_none_or(|second| token.issued_at > second),
         };
         let has_logged_out = self.metadata.has_logged_out(user.id, token.login);
         if !is_proven || !has_source || has_logged_out || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }
-        // An older server's token does not say with which password it was made.
         let is_of_unknown_password = token.source.is_none()
             && token.login_op.is_none()
+            && changed_at.is_none()
             && self.metadata.password_op(user.id) > 0;
         Ok(Identified {
             token: token.source,
