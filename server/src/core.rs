@@ -51,6 +51,7 @@ mod budget;
 mod checked_json;
 mod clients;
 pub(crate) mod cluster_identity;
+pub(crate) mod copy_records;
 #[doc(hidden)]
 pub mod disk;
 mod disk_space;

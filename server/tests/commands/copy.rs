@@ -3,6 +3,7 @@
 mod faults;
 mod following;
 mod kills;
+mod limits;
 mod positions;
 mod refusals;
 mod scene;
@@ -63,18 +64,16 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     let checkpoints = rows.find(|it| it["consumer"].as_str().unwrap().starts_with("copy-"));
     assert_eq!(checkpoints.unwrap()["lag"], 0);
 
-    // A position moves only forward, and a copy of a copy has only its own checkpoints.
+    // A position follows a rewind too, and a copy of a copy has only its own checkpoints.
     send(&site, "t", 2, 200..210, 1);
     site.run("group seek s t billing --to 1 --partition 0 --yes");
     site.run("group seek s t billing --to 30 --partition 1 --yes");
     let result = site.json("topic copy s/t other/u");
     assert_eq!(result["messages"], 10);
-    let ahead =
-        "group \"billing\" is further at the target than at the source, and is not moved back";
-    assert_eq!(result["position_warnings"], json!([ahead]));
+    assert_eq!(result["position_warnings"], json!([]));
     assert_eq!(
         [0, 1].map(|id| position(&site, "other/u", "billing", id)),
-        [3, 30]
+        [1, 30]
     );
     site.run("topic copy other/u s third");
     assert_eq!(messages(&site, "s/third"), messages(&site, "s/t"));

@@ -23,6 +23,7 @@ use serde::Serialize;
 
 use super::planes::Planes;
 use super::traffic::{TopicTraffic, Traffic};
+use crate::core::copy_records;
 
 /// The most topics or consumers on one page.
 pub(crate) const ROWS_MAX: usize = 2_000;
@@ -114,6 +115,8 @@ pub(crate) struct ConsumerRow {
 pub(crate) struct PartitionLag {
     pub(crate) partition: u32,
     pub(crate) stored_offset: Option<u64>,
+    /// Whether a group was moved to the start. It then has no offset, but retention waits for it.
+    pub(crate) at_start: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) external_offset: Option<u64>,
     pub(crate) current_offset: u64,
@@ -466,8 +469,11 @@ impl<'a> Planes<'a> {
         let groups = topic_ref.1.groups();
         // For each reader: the number of retained messages that it has read, and its offsets.
         let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = groups
-            .keys()
-            .filter_map(|id| Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default())))
+            .iter()
+            .filter(|(_, group)| copy_records::subject(&group.name).is_none())
+            .filter_map(|(id, _)| {
+                Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default()))
+            })
             .collect();
         let mut unread = Vec::new();
         let unknown = self.visit(topic_ref, |partition, group, stats| {
@@ -499,6 +505,7 @@ impl<'a> Planes<'a> {
                         row.stored_offset = Some(offset);
                         row.passed_over = NonZeroU64::new(after.saturating_sub(whole.lag));
                     }
+                    Meaning::NothingRead => row.at_start = true,
                     Meaning::External => row.external_offset = Some(offset),
                     _ => {}
                 }
@@ -512,8 +519,8 @@ impl<'a> Planes<'a> {
                 });
             }
             for (key, row) in rows {
-                // Skip the leftover offsets of deleted groups.
-                if matches!(key, ConsumerKey::Group(id) if !groups.contains_key(&id.into())) {
+                // Skip the leftover offsets of deleted groups, and the records of copies.
+                if matches!(key, ConsumerKey::Group(_)) && !readers.contains_key(&key) {
                     continue;
                 }
                 let (read, stored) = readers.entry(key).or_default();

@@ -1,4 +1,11 @@
-//! The name of the consumer group in which `biplane topic copy` keeps its checkpoints.
+//! The name of the consumer group in which `biplane topic copy` keeps its checkpoints, and the
+//! deletion of the [records](copy_records) that belong to it.
+
+use serde_json::Value;
+
+use crate::core::copy_records;
+use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::status::table::items;
 
 const PREFIX: &str = "copy-";
 const DIGITS: usize = 16;
@@ -12,6 +19,34 @@ pub(super) fn is_checkpoint_group(name: &str) -> bool {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     name.strip_prefix(PREFIX)
         .is_some_and(|hash| hash.len() == DIGITS && hash.bytes().all(is_digit))
+}
+
+/// Whether the group holds the checkpoints or a record of a copy.
+pub(super) fn belongs_to_copy(name: &str) -> bool {
+    is_checkpoint_group(name) || copy_records::subject(name).is_some()
+}
+
+/// Deletes the records of the group that was at `path`, if it was a checkpoint group.
+pub(super) fn delete_records(
+    cluster: &Cluster,
+    topic: &Value,
+    path: &str,
+    name: &str,
+) -> Outcome<()> {
+    let Some((groups, _)) = path.rsplit_once('/').filter(|_| is_checkpoint_group(name)) else {
+        return Ok(());
+    };
+    let prefix = copy_records::prefix(name);
+    let is_record = |it: &&Value| {
+        it["name"]
+            .as_str()
+            .is_some_and(|it| it.starts_with(&prefix))
+    };
+    let listed = cluster.read(groups)?;
+    for record in items(&listed).filter(is_record) {
+        cluster.delete(topic, &format!("{groups}/{}", record["id"]))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

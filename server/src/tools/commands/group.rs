@@ -419,6 +419,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     cluster
         .delete(&group.topic_record, &group.path())
         .map_err(explain)?;
+    super::checkpoint_group::delete_records(&cluster, &group.topic_record, &group.path(), name)?;
     let json = json!({ "group": group.group, "deleted": true });
     args.of
         .common

@@ -85,8 +85,14 @@ fn lag_is_shown(cluster: &mut Deployment, node: usize) {
     assert_eq!(lags, [8, 6, 5, 0], "{rows}");
     assert!(rows[1]["consumer"] == GROUP && rows[1]["members"] == 1);
     let partitions = json!([
-        { "partition": 0, "stored_offset": 1, "current_offset": 4, "lag": 3, "held_bytes": 0 },
-        { "partition": 1, "stored_offset": null, "current_offset": 2, "lag": 3, "held_bytes": 0 },
+        {
+            "partition": 0, "stored_offset": 1, "at_start": false, "current_offset": 4, "lag": 3,
+            "held_bytes": 0,
+        },
+        {
+            "partition": 1, "stored_offset": null, "at_start": false, "current_offset": 2, "lag": 3,
+            "held_bytes": 0,
+        },
     ]);
     assert_eq!(rows[1]["partitions"], partitions);
     let idle = r#"kind="group",consumer="idle",partition="0""#;

@@ -129,8 +129,8 @@ impl Losses {
             return;
         };
         let blocks = |partition: &Value| {
-            partition["stored_offset"].is_u64() && number(&partition["lag"]) > 0
-                || number(&partition["held_bytes"]) > 0
+            let has_position = partition["stored_offset"].is_u64() || partition["at_start"] == true;
+            has_position && number(&partition["lag"]) > 0 || number(&partition["held_bytes"]) > 0
         };
         let rows = figures.rows.iter();
         let blocking = Vec::from_iter(rows.filter(|row| items(&row["partitions"]).any(blocks)));

@@ -25,6 +25,7 @@ pub(super) const AGAIN: Error = Error::Status(ErrorCode::TransientNotAccepted.as
 #[derive(Clone, Copy)]
 pub(super) enum OffsetKey<'a> {
     Consumer(u32),
+    Group(u32),
     /// The external offset of the group with this name.
     External(&'a str),
 }
@@ -37,10 +38,13 @@ impl OffsetKey<'_> {
         partition: u32,
     ) -> Vec<u8> {
         let id = match self {
-            Self::Consumer(id) => Identifier::Numeric(id),
+            Self::Consumer(id) | Self::Group(id) => Identifier::Numeric(id),
             Self::External(name) => Identifier::named(name).expect("the name of a group"),
         };
-        let kind = ConsumerKind::Consumer;
+        let kind = match self {
+            Self::Group(_) => ConsumerKind::Group,
+            _ => ConsumerKind::Consumer,
+        };
         let mut body = GetConsumerOffset {
             consumer: Consumer { kind, id },
             stream,

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use biplane_metadata_plane::options::{Compression, Durability};
+use biplane_metadata_plane::options::{Compression, Durability, SEGMENT_BYTES_MAX};
 use biplane_wire::{TlvField, xxh3};
 use serde_json::Value;
 
 use super::source::Partition;
-use crate::core::options::DURABILITY;
+use crate::core::options::{DURABILITY, RETENTION_MODE, STRICT};
+use crate::tools::commands::topic::declared::{EXPIRY, SEGMENT_SIZE, SIZE_LIMIT};
 use crate::tools::commands::topic::{Shape, option};
+use crate::tools::commands::values::UNLIMITED;
 use crate::tools::status::table::{items, number};
 use crate::tools::words;
 
@@ -20,7 +22,7 @@ pub(super) struct Description {
     pub(super) name: String,
     pub(super) created_at: u64,
     pub(super) messages: u64,
-    /// The explicit options, as text.
+    /// The explicit options and the limits in effect, as text.
     pub(super) options: BTreeMap<String, String>,
     /// Each partition with the offset after its last message. A node that is not the partition's
     /// primary may have told that offset, so it can be behind.
@@ -34,8 +36,22 @@ pub(super) fn end_of(current_offset: u64, has_messages: bool) -> u64 {
 
 impl Description {
     pub(super) fn has_strict_retention(&self) -> bool {
-        let mode = self.options.get("retention_mode");
-        mode.is_some_and(|mode| mode == "strict")
+        let mode = self.options.get(RETENTION_MODE);
+        mode.is_some_and(|mode| mode == STRICT)
+    }
+
+    /// Returns a limit as a number that is higher if the topic keeps more. Strict retention is 0.
+    pub(super) fn limit(&self, key: &str) -> u64 {
+        if key == RETENTION_MODE && self.has_strict_retention() {
+            return 0;
+        }
+        let value = self.options.get(key).and_then(|it| it.parse().ok());
+        // A topic stores no limit as zero too.
+        value.filter(|it| *it > 0).unwrap_or(UNLIMITED)
+    }
+
+    pub(super) fn segment_size(&self) -> u64 {
+        self.limit(SEGMENT_SIZE).min(SEGMENT_BYTES_MAX)
     }
 
     /// From a topic's record in the HTTP API.
@@ -43,6 +59,8 @@ impl Description {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let options = record["options"].as_object().into_iter().flatten();
         let explicit = options.filter(|(_, option)| option["explicit"] == true);
+        // An updated option stays as it was sent, such as "30d".
+        let limits = [EXPIRY, SIZE_LIMIT].map(|key| (key.to_owned(), record[key].to_string()));
         let partition = |it: &Value| {
             let partition = Partition {
                 id: number(&it["id"]) as u32,
@@ -62,6 +80,7 @@ impl Description {
             messages: number(&record["messages_count"]),
             options: explicit
                 .map(|(key, option)| (key.clone(), text(&option["value"])))
+                .chain(limits)
                 .collect(),
             partitions: items(&record["partitions"]).map(partition).collect(),
         }
@@ -126,6 +145,10 @@ impl Description {
                     )),
                 },
             }
+        }
+        // A new topic would derive its segment size from a limit that the source has got later.
+        if shape.limits.max_size.is_some() {
+            shape.segment_size = Some(self.segment_size());
         }
         shape
     }

@@ -4,17 +4,20 @@
 //! 2. **Prepare** the topic and its checkpoint group.
 //! 3. Copy in **rounds**. Each worker has a fixed share of the partitions, and its own connections.
 //! 4. **Review** before the first round, periodically, and at the end: notice changes of either
-//!    topic, and bring the checkpoints, the source's offsets and the positions up to date.
+//!    topic, and bring the checkpoints, the source's offsets, the limits and the positions up to
+//!    date.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::context::Context;
 use super::description::Description;
 use super::failure::{Failure, Result};
+use super::limits;
 use super::partition_copy::{Links, PartitionCopy};
-use super::positions::{PositionSync, consumer_of_copy};
+use super::positions::{PositionSync, Positions, consumer_of_copy};
+use super::records::Records;
 use super::source::Source;
 use super::target::{self, Target};
 use crate::tools::commands::topic_address::TopicAddress;
@@ -52,6 +55,13 @@ pub(super) struct Job<'a> {
     copies_positions: bool,
     /// The groups that the last review has left alone, because they have members at the target.
     busy_groups: Vec<String>,
+    /// The target's groups when the workers last forgot their routes.
+    routed_groups: BTreeSet<String>,
+    /// The options of the source and of the target when they were last compared.
+    compared_options: [BTreeMap<String, String>; 2],
+    /// The differences in options and in positions that were reported, and still exist.
+    option_differences: BTreeSet<String>,
+    position_differences: BTreeSet<String>,
     pub(super) cx: Context<'a>,
 }
 
@@ -92,6 +102,10 @@ impl<'a> Job<'a> {
             target_description: Description::default(),
             copies_positions,
             busy_groups: Vec::new(),
+            routed_groups: BTreeSet::new(),
+            compared_options: Default::default(),
+            option_differences: BTreeSet::new(),
+            position_differences: BTreeSet::new(),
             cx,
         }
     }
@@ -113,7 +127,8 @@ impl<'a> Job<'a> {
 
     fn partition(&mut self, id: usize) -> Option<&mut PartitionCopy> {
         let count = self.workers.len();
-        self.workers[id % count].partitions.get_mut(id / count)
+        let worker = &mut self.workers[id.checked_rem(count)?];
+        worker.partitions.get_mut(id / count)
     }
 
     fn is_caught_up(&self) -> bool {
@@ -161,11 +176,12 @@ impl<'a> Job<'a> {
                     .to_owned(),
             ));
         }
-        target.check_partitions(
-            found.partitions.len(),
-            source.partitions.len(),
-            &self.cx.group,
-        )?;
+        // Since the source was described, a second run may have copied partitions that it gained.
+        if found.partitions.len() > source.partitions.len() {
+            self.describe_source()?;
+        }
+        let wanted = self.description.partitions.len();
+        target.check_partitions(found.partitions.len(), wanted, &self.cx.group)?;
         for reader in self.source.readers()? {
             let writer = target.client()?;
             self.workers.push(Worker {
@@ -188,13 +204,13 @@ impl<'a> Job<'a> {
         let existing = Target::find(cluster, address)?;
         if let Some(target) = &existing {
             self.check_target(target)?;
-            target.warn_of_differences(&self.description);
         }
         let mut starts = Vec::from_iter(self.description.partitions.iter().map(|it| (it.0, 0)));
         for partition in self.partitions() {
             starts[partition.source.id as usize].1 = partition.cursor().map_or(0, |it| it.next);
         }
         self.source.check(&starts)?;
+        let is_new = existing.is_none();
         let target = match existing {
             Some(target) => target,
             None => {
@@ -203,8 +219,13 @@ impl<'a> Job<'a> {
                 target
             }
         };
-        target.ensure_checkpoint_group(&self.cx.group)?;
-        self.forget_routes();
+        let mut records = Records::new(&self.cx.group);
+        records.refresh(&target)?;
+        let is_begun = records.groups().contains(&self.cx.group);
+        if !is_begun && (is_new || self.target_description.partitions.is_empty()) {
+            limits::record_all(&mut records, &target, &self.target_description)?;
+        }
+        records.begin(&target)?;
         // A purge of the target must not leave the source with the offsets of an earlier run.
         let mut identity = self.target_description.clone();
         identity.partitions.clear();
@@ -213,9 +234,12 @@ impl<'a> Job<'a> {
     }
 
     /// A route names the metadata that a node must have, so a new one covers the new groups.
-    fn forget_routes(&mut self) {
-        for worker in &mut self.workers {
-            worker.links.writer.session.forget_routes();
+    fn update_routes(&mut self, records: &Records) {
+        if !records.groups().is_subset(&self.routed_groups) {
+            self.routed_groups.clone_from(records.groups());
+            for worker in &mut self.workers {
+                worker.links.writer.session.forget_routes();
+            }
         }
     }
 
@@ -272,35 +296,83 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Reads the positions of both sides, and gives the target the groups that it lacks.
-    fn read_positions<'t>(&mut self, target: &'t Target<'t>) -> Result<PositionSync<'t>> {
+    /// Raises the target's limits, and reports the differences that are left.
+    fn compare_options(&mut self, target: &Target<'_>, records: &mut Records) -> Result<()> {
+        let (source, present) = (&self.description, &self.target_description);
+        limits::follow(records, target, source, present)?;
+        let options = [source, present].map(|it| it.options.clone());
+        if options != self.compared_options {
+            let differences = target.differences(source)?;
+            for difference in differences.difference(&self.option_differences) {
+                words::complain(format_args!(
+                    "the target differs from the source: {difference}"
+                ));
+            }
+            (self.compared_options, self.option_differences) = (options, differences);
+        }
+        Ok(())
+    }
+
+    /// Reads the positions of the source and of the target, and gives the target the groups and
+    /// records that it lacks.
+    fn read_positions(
+        &mut self,
+        target: &Target<'_>,
+        records: &mut Records,
+    ) -> Result<(Positions, Positions)> {
+        // The target comes first, or else a second run's move would look like a rewind.
+        let at_target = target.positions()?;
         let at_source = self.source.positions()?;
         // The positions must not be those of a source that has been purged.
         self.describe_source()?;
-        let mut at_target = target.positions()?;
         let names = || at_source.groups.keys();
         let missing = Vec::from_iter(names().filter(|it| !at_target.groups.contains_key(*it)));
         if !missing.is_empty() {
-            missing
-                .into_iter()
-                .try_for_each(|name| target.ensure_group(name))?;
-            self.forget_routes();
-            at_target = target.positions()?;
+            for name in missing {
+                target.ensure_group(name)?;
+            }
+            records.refresh(target)?;
+            return self.read_positions(target, records);
+        }
+        for owner in at_source.owners() {
+            if let Some((_, subject)) = at_target.movable(owner) {
+                records.add(target, &subject)?;
+            }
         }
         let is_busy = |name: &&String| at_target.groups.get(*name).is_some_and(|it| it.has_members);
         self.busy_groups = names().filter(is_busy).cloned().collect();
-        Ok(PositionSync {
-            at_source,
-            at_target,
-            target,
-        })
+        Ok((at_source, at_target))
     }
 
     fn review(&mut self, target: &Target<'_>) -> Result<()> {
+        let mut records = Records::new(&self.cx.group);
+        records.refresh(target)?;
         self.compare_topics(target)?;
-        let positions = self.copies_positions.then(|| self.read_positions(target));
-        let positions = positions.transpose()?;
-        self.visit_all(|partition, links, cx| partition.review(links, positions.as_ref(), cx))
+        self.compare_options(target, &mut records)?;
+        let positions = (self.copies_positions).then(|| self.read_positions(target, &mut records));
+        let sync = positions
+            .transpose()?
+            .map(|(at_source, at_target)| PositionSync {
+                at_source,
+                at_target,
+                target,
+                records: &records,
+                copies_rewinds: self.source.is_live() && self.source.reports_purges(),
+                finished: 0.into(),
+            });
+        self.update_routes(&records);
+        self.visit_all(|partition, links, cx| partition.review(links, sync.as_ref(), cx))?;
+        if sync.is_some_and(|it| it.finished.into_inner() == self.partitions().count()) {
+            records.mark_complete(target)?;
+        }
+        // A copy that follows has no end at which a user would see these.
+        if self.cx.follows {
+            let differences = BTreeSet::from_iter(self.position_warnings());
+            let new = differences.difference(&self.position_differences);
+            new.for_each(words::complain);
+            self.position_differences = differences;
+        }
+        Ok(())
     }
 
     fn round(&mut self) -> Result<()> {
@@ -365,8 +437,10 @@ impl<'a> Job<'a> {
             let is_caught_up = self.is_caught_up();
             let is_last = is_caught_up && !self.cx.follows;
             let has_grown = self.description.partitions.len() > self.partitions().count();
+            // The target deletes by its old limits until a review has raised them.
+            let is_altered = self.description.options != self.compared_options[0];
             if !self.cx.stop.has_come()
-                && (is_last || has_grown || reviewed.elapsed() >= review_period)
+                && (is_last || has_grown || is_altered || reviewed.elapsed() >= review_period)
             {
                 self.review(target)?;
                 reviewed = Instant::now();

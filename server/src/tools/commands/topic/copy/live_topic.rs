@@ -1,5 +1,7 @@
 //! A topic of a running cluster, as the HTTP API shows it. Source and target both can be one.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::description::Description;
@@ -69,12 +71,25 @@ impl<'a> LiveTopic<'a> {
         Description::of_record(identity, &self.stream_name, record)
     }
 
-    pub(super) fn has_group(&self, name: &str) -> Outcome<bool> {
-        let path = format!("{}/consumer-groups/{name}", self.path());
-        Ok(read(self.cluster, &path)?.is_some())
+    /// Returns `None` once the topic is deleted.
+    pub(super) fn group_names(&self) -> Outcome<Option<BTreeSet<String>>> {
+        let groups = read(self.cluster, &format!("{}/consumer-groups", self.path()))?;
+        let name = |group: &Value| group["name"].as_str().unwrap_or_default().to_owned();
+        Ok(groups.map(|groups| items(&groups).map(name).collect()))
     }
 
+    /// The positions of a source. A node of 0.7.0 does not tell a group that was moved to the start
+    /// from one that has never read, so each is taken to be at the start, which loses no message.
     pub(super) fn positions(&self) -> Outcome<Positions> {
+        self.positions_with(|it| {
+            let may_be_at_start = it["at_start"].is_null() && it["external_offset"].is_null();
+            it["at_start"] == true || may_be_at_start || number(&it["held_bytes"]) > 0
+        })
+    }
+
+    /// `is_at_start` tells by a group's row for a partition whether it has position 0 there,
+    /// although it has no offset.
+    pub(super) fn positions_with(&self, is_at_start: fn(&Value) -> bool) -> Outcome<Positions> {
         let (stream, topic) = (self.stream_id.to_string(), self.record["id"].to_string());
         let reader = usage::Reader::new(self.cluster, Some(&stream), Some(&topic));
         let figures = self.cluster.with_retries(FAILOVER_TIMEOUT, || {
@@ -97,9 +112,7 @@ impl<'a> LiveTopic<'a> {
             };
             for it in items(&row["partitions"]) {
                 let partition = number(&it["partition"]) as u32;
-                // A group that was moved to the start has no offset, and shows only by the
-                // messages that it keeps from retention.
-                let start = (number(&it["held_bytes"]) > 0).then_some(0);
+                let start = is_at_start(it).then_some(0);
                 if let Some(next) = it["stored_offset"].as_u64().map(|last| last + 1).or(start) {
                     positions.add(partition, owner.clone(), next);
                 }

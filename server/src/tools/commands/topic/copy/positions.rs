@@ -2,8 +2,8 @@
 //!
 //! Offsets can differ between the two sides, so a position is translated: the number of messages
 //! between it and the copy's cursor is counted back from the target's end. The message found there
-//! must be the one that the consumer would read next at the source. A position only moves forward,
-//! and never beyond the copied messages.
+//! must be the one that the consumer would read next at the source. A position never moves beyond
+//! the copied messages, and only from [where the copy has left it](super::position_record).
 //!
 //! A consumer outside a group cannot store that it has read nothing. While one is in that state at
 //! the target, the copy's own consumer keeps the messages from retention. That is the *hold*.
@@ -11,16 +11,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::checkpoint::Cursor;
 use super::client::{Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
+use super::position_record::TargetPosition;
+use super::records::Records;
 use super::resume::Pair;
 use super::source::{self, Amount, Partition};
 use super::target::Target;
-use crate::tools::commands::checkpoint_group::is_checkpoint_group;
+use crate::tools::commands::checkpoint_group::belongs_to_copy;
 
 /// The consumers of all copies have ids in this range, so that no copy takes another's offsets for
 /// a position. A server keeps only a consumer's id, and not its name.
@@ -55,6 +58,7 @@ pub(super) enum Problem {
     Ahead,
     Deleted,
     Different,
+    MovedAtTarget,
     NothingRead,
 }
 
@@ -70,6 +74,9 @@ impl Problem {
             Self::Different => format!(
                 "the position of {owner} is not copied where the target's messages differ from \
                  the source's"
+            ),
+            Self::MovedAtTarget => format!(
+                "{owner} has read or was moved at the target, so its position is not copied"
             ),
             Self::NothingRead => format!(
                 "{owner} has read none of the copied messages of a partition, and has no offset \
@@ -97,7 +104,7 @@ pub(super) struct Positions {
 
 impl Positions {
     pub(super) fn add_group(&mut self, name: &str, group: Group) {
-        if !is_checkpoint_group(name) {
+        if !belongs_to_copy(name) {
             self.groups.insert(name.to_owned(), group);
         }
     }
@@ -109,7 +116,7 @@ impl Positions {
                 true
             }
             Owner::Consumer(_) => false,
-            Owner::Group(name) | Owner::External(name) => is_checkpoint_group(name),
+            Owner::Group(name) | Owner::External(name) => belongs_to_copy(name),
         };
         if !is_of_copy {
             self.by_partition
@@ -122,6 +129,31 @@ impl Positions {
     fn get(&self, partition: u32, owner: &Owner) -> Option<u64> {
         self.by_partition.get(&partition)?.get(owner).copied()
     }
+
+    fn owners_in(&self, partition: u32) -> impl Iterator<Item = &Owner> {
+        let positions = self.by_partition.get(&partition);
+        positions.into_iter().flat_map(BTreeMap::keys)
+    }
+
+    pub(super) fn owners(&self) -> BTreeSet<&Owner> {
+        let partitions = self.by_partition.values();
+        partitions.flat_map(BTreeMap::keys).collect()
+    }
+
+    /// Returns the key of an owner's offsets and the subject of its record, unless it is a group
+    /// that is missing or has members. A recreated group has a new id, and so no record.
+    pub(super) fn movable<'o>(&self, owner: &'o Owner) -> Option<(OffsetKey<'o>, String)> {
+        let id_of = |name: &str| Some(self.groups.get(name).filter(|it| !it.has_members)?.id);
+        match owner {
+            Owner::Consumer(id) => Some((OffsetKey::Consumer(*id), format!("consumer-{id}"))),
+            Owner::Group(name) => {
+                id_of(name).map(|id| (OffsetKey::Group(id), format!("group-{id}")))
+            }
+            Owner::External(name) => {
+                id_of(name).map(|id| (OffsetKey::External(name), format!("external-{id}")))
+            }
+        }
+    }
 }
 
 /// The positions of both sides at one review.
@@ -129,6 +161,32 @@ pub(super) struct PositionSync<'a> {
     pub(super) at_source: Positions,
     pub(super) at_target: Positions,
     pub(super) target: &'a Target<'a>,
+    pub(super) records: &'a Records,
+    /// Whether an earlier position at the source proves a rewind. A backup may be older than the
+    /// last run, and a server of protocol 0.11 answers a failed read as if there were no offset.
+    pub(super) copies_rewinds: bool,
+    /// The number of partitions in which every position was looked at.
+    pub(super) finished: AtomicUsize,
+}
+
+impl PositionSync<'_> {
+    /// The owners that have a position at the source, and those that have lost it there, and so
+    /// would read from the start.
+    fn owners_in(&self, partition: u32) -> BTreeSet<&Owner> {
+        let is_from_source = |owner: &&Owner| match owner {
+            Owner::Group(name) | Owner::External(name)
+                if !self.at_source.groups.contains_key(name) =>
+            {
+                false
+            }
+            Owner::Group(_) => true,
+            _ => (self.at_target.movable(owner)).is_some_and(|(_, it)| self.records.has(&it)),
+        };
+        let has_read = |owner: &&Owner| self.at_target.get(partition, owner) > Some(0);
+        let at_target = self.at_target.owners_in(partition);
+        let rewound = at_target.filter(has_read).filter(is_from_source);
+        self.at_source.owners_in(partition).chain(rewound).collect()
+    }
 }
 
 enum Translation {
@@ -148,8 +206,10 @@ pub(super) struct PositionCopy {
     gaps: BTreeMap<u64, u64>,
     /// All gaps from this offset to the cursor are known.
     known_from: u64,
-    /// The source's positions that need no more work.
-    settled: BTreeMap<Owner, u64>,
+    /// The positions at the source and at the target that need no more work, by their subject.
+    settled: BTreeMap<String, (Option<u64>, u64)>,
+    /// Where this run has last put each subject. A second run may have overwritten the record.
+    moved_to: BTreeMap<String, u64>,
     problems: BTreeMap<Owner, Problem>,
     is_held: bool,
 }
@@ -184,56 +244,107 @@ impl PositionCopy {
         cx: &Context<'_>,
     ) -> Result<bool> {
         let id = pair.source.id;
-        for (owner, &next) in sync.at_source.by_partition.get(&id).into_iter().flatten() {
-            let group = match owner {
-                Owner::Consumer(_) => Some(Group::default()),
-                Owner::Group(name) | Owner::External(name) => {
-                    sync.at_target.groups.get(name).copied()
-                }
-            };
-            let is_due = self.settled.get(owner) != Some(&next) && !cx.is_halted();
-            let Some(group) = group.filter(|group| is_due && !group.has_members) else {
-                continue;
-            };
-            let present = sync.at_target.get(id, owner);
-            self.problems.remove(owner);
-            let (to, problem) = match self.translate(next, pair, cursor, cx)? {
-                Translation::Stale => return Ok(false),
-                Translation::Unknown => (None, Some(Problem::Different)),
-                Translation::To(to) | Translation::Oldest(to) if present >= Some(to) => {
-                    (None, (present > Some(to)).then_some(Problem::Ahead))
-                }
-                Translation::To(0) if matches!(owner, Owner::Consumer(_)) => {
-                    self.problems.insert(owner.clone(), Problem::NothingRead);
-                    continue;
-                }
-                Translation::To(to) => (Some(to), None),
-                Translation::Oldest(to) => (Some(to), Some(Problem::Deleted)),
-            };
-            self.problems.extend(problem.map(|it| (owner.clone(), it)));
-            if let Some(to) = to {
-                let is_moved = match owner {
-                    Owner::Group(_) => sync.target.seek(group.id, id, to)?,
-                    Owner::External(name) => store(pair, OffsetKey::External(name), Some(to))?,
-                    Owner::Consumer(id) => {
-                        store(pair, OffsetKey::Consumer(*id), to.checked_sub(1))?
-                    }
-                };
-                cx.tally.positions.fetch_add(is_moved.into(), Relaxed);
-                if !is_moved && to > 0 {
-                    continue;
-                }
+        self.is_held = sync.at_target.of_copies.contains(&(id, cx.consumer));
+        let owners = sync.owners_in(id);
+        for owner in &owners {
+            if cx.is_halted() {
+                return Ok(true);
             }
-            if next <= cursor.next {
-                self.settled.insert(owner.clone(), next);
+            if !self.copy_one(owner, pair, cursor, sync, cx)? {
+                return Ok(false);
             }
         }
-        // A run that is halted has not looked at every consumer.
-        if !cx.is_halted() {
-            self.problems
-                .retain(|owner, _| sync.at_source.get(id, owner).is_some());
-            self.is_held = sync.at_target.of_copies.contains(&(id, cx.consumer));
-            self.update_hold(pair.writer, pair.target, cursor, cx)?;
+        self.problems.retain(|owner, _| owners.contains(owner));
+        self.update_hold(pair.writer, pair.target, cursor, cx)?;
+        sync.finished.fetch_add(1, Relaxed);
+        Ok(true)
+    }
+
+    /// Moves one owner, or notes why it stays. Returns false if the review must be repeated.
+    fn copy_one(
+        &mut self,
+        owner: &Owner,
+        pair: &mut Pair<'_, '_>,
+        cursor: Cursor,
+        sync: &PositionSync<'_>,
+        cx: &Context<'_>,
+    ) -> Result<bool> {
+        let Some((key, subject)) = sync.at_target.movable(owner) else {
+            return Ok(true);
+        };
+        let [next, reported] =
+            [&sync.at_source, &sync.at_target].map(|it| it.get(pair.source.id, owner));
+        if self.settled.get(&subject) == Some(&(next, reported.unwrap_or(0))) {
+            return Ok(true);
+        }
+        self.settled.remove(&subject);
+        self.problems.remove(owner);
+        let is_group = matches!(owner, Owner::Group(_));
+        // A group cannot lose its offset by a seek, so it is moved to the start instead.
+        let translation = next.or(is_group.then_some(0));
+        let translation = translation.map(|next| self.translate(next, pair, cursor, cx));
+        let (wanted, problem) = match translation.transpose()? {
+            None => (None, None),
+            Some(Translation::Stale) => return Ok(false),
+            Some(Translation::Unknown) => {
+                self.problems.insert(owner.clone(), Problem::Different);
+                self.settled.insert(subject, (next, reported.unwrap_or(0)));
+                return Ok(true);
+            }
+            Some(Translation::To(0) | Translation::Oldest(0))
+                if matches!(owner, Owner::Consumer(_)) =>
+            {
+                (None, Some(Problem::NothingRead))
+            }
+            Some(Translation::To(to)) => (Some(to), None),
+            Some(Translation::Oldest(to)) => (Some(to), Some(Problem::Deleted)),
+        };
+        let mut position = TargetPosition {
+            target: sync.target,
+            writer: &mut *pair.writer,
+            partition: pair.target,
+            key,
+            record: &sync.records.name(&subject),
+        };
+        let (present, is_recorded) = position.inspect(is_group && reported == Some(0))?;
+        let (from, to) = (present.unwrap_or(0), wanted.unwrap_or(0));
+        if !is_recorded {
+            // Release 0.7.0 kept no records, and moved a position no further than the source's.
+            let is_inherited = !sync.records.are_complete() && next.is_some() && from <= to;
+            if !is_inherited && self.moved_to.get(&subject) != Some(&from) {
+                self.moved_to.remove(&subject);
+                let problem = (from != to).then_some(Problem::MovedAtTarget).or(problem);
+                self.problems.extend(problem.map(|it| (owner.clone(), it)));
+                return Ok(true);
+            }
+            position.claim(from)?;
+        }
+        self.moved_to.insert(subject.clone(), from);
+        // Beyond the cursor, a second run may have copied more, and moved the position further.
+        let is_copied = next <= Some(cursor.next);
+        if from > to && !(sync.copies_rewinds && is_copied) {
+            self.problems.insert(owner.clone(), Problem::Ahead);
+            return Ok(true);
+        }
+        // A second run has just moved it, maybe to a later position of the source.
+        if from > to && present != reported {
+            return Ok(false);
+        }
+        self.problems.extend(problem.map(|it| (owner.clone(), it)));
+        if present != wanted {
+            // The hold must protect the messages before the consumer's offset is deleted.
+            if problem == Some(Problem::NothingRead) {
+                self.update_hold(position.writer, position.partition, cursor, cx)?;
+            }
+            if !position.move_to(present, wanted)? {
+                self.problems.insert(owner.clone(), Problem::MovedAtTarget);
+                return Ok(true);
+            }
+            cx.tally.positions.fetch_add(1, Relaxed);
+            self.moved_to.insert(subject.clone(), to);
+        }
+        if is_copied {
+            self.settled.insert(subject, (next, to));
         }
         Ok(true)
     }
@@ -281,7 +392,7 @@ impl PositionCopy {
             let polled = pair.writer.counted_back(pair.target, count.max(1));
             let polled = polled.map_err(Failure::Target)?;
             let found = match polled.page.first() {
-                None => return Ok(Translation::To(cursor.end)),
+                None => return Ok(Translation::Oldest(cursor.end)),
                 Some(_) if polled.end != cursor.end => return Ok(Translation::Stale),
                 Some(found) => found,
             };
@@ -330,16 +441,4 @@ impl PositionCopy {
         self.known_from = from;
         Ok(())
     }
-}
-
-/// Stores an offset at the target, if there is one. A consumer that has read nothing has none.
-fn store(pair: &mut Pair<'_, '_>, key: OffsetKey<'_>, offset: Option<u64>) -> Result<bool> {
-    if offset.is_some() {
-        let target = pair.target;
-        let stored = pair
-            .writer
-            .with_retries(|it| it.write_offset(target, key, offset, None));
-        stored.map_err(Failure::Target)?;
-    }
-    Ok(offset.is_some())
 }

@@ -1,5 +1,7 @@
 //! The topic that a copy writes to: what is refused about it, and the changes to its metadata.
 
+use std::collections::BTreeSet;
+
 use biplane_metadata_plane::options::{ACCEPT_LOSS_ON_CRASH, REQUEST_PARTITIONS_MAX};
 use biplane_wire::ErrorCode;
 use serde_json::{Value, json};
@@ -9,9 +11,11 @@ use super::description::Description;
 use super::failure::{Failure, Result};
 use super::live_topic::LiveTopic;
 use super::positions::Positions;
-use crate::tools::commands::topic::{Shape, change_once, ensure};
+use crate::core::options::{KEEP_UNREAD, RESIZE, RETENTION_MODE, STRICT};
+use crate::tools::commands::topic::declared::{EXPIRY, SIZE_LIMIT};
+use crate::tools::commands::topic::{Limits, Shape, change_once, ensure};
 use crate::tools::commands::topic_address::{FAILOVER_TIMEOUT, TopicAddress};
-use crate::tools::connect::{Cluster, Error, Outcome};
+use crate::tools::connect::{Cluster, Error};
 use crate::tools::status::table::{items, number};
 use crate::tools::words;
 
@@ -60,14 +64,17 @@ impl<'a> Target<'a> {
         Ok(topic.map(|topic| Self { topic, address }))
     }
 
-    /// Creates the topic and its stream, unless a second run has just done so.
+    /// Creates the topic and its stream, unless a second run has just done so. The topic
+    /// gets its partitions after its groups, so that any run recognises an unfinished creation.
     pub(super) fn create(
         cluster: &'a Cluster,
         address: &'a TopicAddress,
         source: &Description,
     ) -> Result<Self> {
+        let is_fixed = source.options.get(RESIZE).is_some_and(|it| it == "fixed");
+        let count = if is_fixed { source.partitions.len() } else { 0 };
         let shape = Shape {
-            partitions: Some(REQUEST_PARTITIONS_MAX.min(source.partitions.len() as u32)),
+            partitions: Some(count as u32),
             ..source.shape()
         };
         ensure(cluster, address, &shape).map_err(Failure::Target)?;
@@ -78,30 +85,54 @@ impl<'a> Target<'a> {
         Client::new(self.topic.cluster, self.topic.ids()).map_err(Failure::Target)
     }
 
-    /// Warns of each of the source's options that the topic does not have.
-    pub(super) fn warn_of_differences(&self, source: &Description) {
-        let mut shape = source.shape();
+    /// Returns a sentence for each limit that differs from the source's, and for each other option
+    /// of the source that the topic does not have.
+    pub(super) fn differences(&self, source: &Description) -> Result<BTreeSet<String>> {
+        let record = self.read()?;
+        let present = self.topic.description_of(&record);
+        let wanted = |key| Some(source.limit(key)).filter(|it| *it != present.limit(key));
+        let mode = if source.has_strict_retention() {
+            STRICT
+        } else {
+            KEEP_UNREAD
+        };
+        let mut shape = Shape {
+            limits: Limits {
+                retention: wanted(EXPIRY),
+                max_size: wanted(SIZE_LIMIT),
+                retention_mode: wanted(RETENTION_MODE).map(|_| mode.to_owned()),
+            },
+            segment_size: Some(source.segment_size()),
+            ..source.shape()
+        };
         // The option only permits a weaker durability, so a target without it lacks nothing.
         shape.option.retain(|(key, _)| key != ACCEPT_LOSS_ON_CRASH);
-        for difference in shape.differences(&self.topic.record) {
-            words::complain(format_args!(
-                "the target differs from the source: {difference}"
-            ));
-        }
+        Ok(shape.differences(&record).into_iter().collect())
+    }
+
+    fn read(&self) -> Result<Value> {
+        let record = self.topic.read().map_err(Failure::Target)?;
+        record.ok_or_else(replaced)
+    }
+
+    pub(super) fn alter(&self, patch: &Value) -> Result<()> {
+        let LiveTopic {
+            cluster, record, ..
+        } = &self.topic;
+        let altered = cluster.repeat(|| cluster.change(record, "PUT", &self.topic.path(), patch));
+        altered.map(drop).map_err(Failure::Target)
     }
 
     pub(super) fn describe(&self) -> Result<Description> {
-        let record = self.topic.read().map_err(Failure::Target)?;
-        Ok(self.topic.description_of(&record.ok_or_else(replaced)?))
+        Ok(self.topic.description_of(&self.read()?))
     }
 
     /// Refuses a target whose number of partitions is not the source's, unless a copy has made it
     /// and can add the missing ones.
     pub(super) fn check_partitions(&self, has: usize, wanted: usize, group: &str) -> Result<()> {
-        // One request creates only so many, and a run may have been killed after it.
-        let is_unfinished = has == REQUEST_PARTITIONS_MAX as usize;
-        let may_grow = || Outcome::Ok(is_unfinished || self.topic.has_group(group)?);
-        if has == wanted || has < wanted && may_grow().map_err(Failure::Target)? {
+        // Release 0.7.0 created the topic before the group, with as many as one request takes.
+        let is_unfinished = has == 0 || has == REQUEST_PARTITIONS_MAX as usize;
+        if has == wanted || has < wanted && (is_unfinished || self.group_names()?.contains(group)) {
             return Ok(());
         }
         Err(Failure::Mismatch(format!(
@@ -114,11 +145,7 @@ impl<'a> Target<'a> {
     /// Adds partitions until the topic has `wanted`.
     pub(super) fn grow(&self, wanted: usize) -> Result<()> {
         loop {
-            let record = self
-                .topic
-                .read()
-                .map_err(Failure::Target)?
-                .ok_or_else(replaced)?;
+            let record = self.read()?;
             let has = number(&record["partitions_count"]);
             let count = (wanted as u64)
                 .saturating_sub(has)
@@ -134,12 +161,19 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Looks first, because a refused creation would be a warning in the audit log at every run.
-    pub(super) fn ensure_checkpoint_group(&self, name: &str) -> Result<()> {
-        if self.topic.has_group(name).map_err(Failure::Target)? {
-            return Ok(());
-        }
-        self.ensure_group(name)
+    pub(super) fn group_names(&self) -> Result<BTreeSet<String>> {
+        let names = self.topic.group_names().map_err(Failure::Target)?;
+        names.ok_or_else(replaced)
+    }
+
+    /// A second run may have deleted the group already.
+    pub(super) fn delete_group(&self, name: &str) -> Result<()> {
+        let LiveTopic {
+            cluster, record, ..
+        } = &self.topic;
+        let path = format!("{}/consumer-groups/{name}", self.topic.path());
+        let deleted = cluster.delete_unless(record, &path, |error| error.has_status(404));
+        deleted.map_err(Failure::Target)
     }
 
     pub(super) fn ensure_group(&self, name: &str) -> Result<()> {
@@ -155,7 +189,8 @@ impl<'a> Target<'a> {
     }
 
     pub(super) fn positions(&self) -> Result<Positions> {
-        self.topic.positions().map_err(Failure::Target)
+        let positions = self.topic.positions_with(|it| it["at_start"] == true);
+        positions.map_err(Failure::Target)
     }
 
     /// Moves a group in one partition. Returns false if it has members.
