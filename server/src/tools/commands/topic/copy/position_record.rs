@@ -11,13 +11,14 @@
 //!   bits 30..0    a hash of the new position
 //! ```
 
+use biplane_wire::v12::status;
 use biplane_wire::xxh3;
 
 use super::client::{Client, OffsetKey};
 use super::failure::{Failure, Result};
 use super::source::{self, Partition};
 use super::target::Target;
-use crate::tools::connect::Outcome;
+use crate::tools::connect::{Error, Outcome};
 
 const HASH_BITS: u32 = 31;
 const HASH_MASK: u64 = (1 << HASH_BITS) - 1;
@@ -38,11 +39,24 @@ impl Record {
         Self(1 << (2 * HASH_BITS) | hash(position) << HASH_BITS | self.0 & HASH_MASK)
     }
 
+    /// Keeps the new position of `earlier` in place of the old one.
+    fn after(self, earlier: Self) -> Self {
+        Self(self.0 & !(HASH_MASK << HASH_BITS) | (earlier.0 & HASH_MASK) << HASH_BITS)
+    }
+
     fn names(self, position: u64) -> bool {
         [self.0 >> HASH_BITS, self.0]
             .iter()
             .any(|it| it & HASH_MASK == hash(position))
     }
+}
+
+pub(super) enum Move {
+    Done,
+    /// A consumer has come in between.
+    Refused,
+    /// A second run has moved the target's end.
+    Stale,
 }
 
 /// The position of one owner in one partition of the target. `None` means that it has no offset,
@@ -51,6 +65,9 @@ pub(super) struct TargetPosition<'p, 'a> {
     pub(super) target: &'p Target<'p>,
     pub(super) writer: &'p mut Client<'a>,
     pub(super) partition: Partition,
+    /// The partition's end. It is the condition of each write to the record, so that a late write
+    /// does not replace the record of a run that has copied more.
+    pub(super) end: u64,
     pub(super) key: OffsetKey<'p>,
     /// The name of the owner's record.
     pub(super) record: &'p str,
@@ -78,32 +95,39 @@ impl TargetPosition<'_, '_> {
     }
 
     /// Records that the copy has left the position here. It keeps the new position of the record,
-    /// to which a second run may be moving.
-    pub(super) fn claim(&mut self, position: u64) -> Result<()> {
+    /// to which a second run may be moving. Returns false if the end has moved.
+    pub(super) fn claim(&mut self, position: u64) -> Result<bool> {
         match self.read_record()? {
-            Some(record) if record.names(position) => Ok(()),
+            Some(record) if record.names(position) => Ok(true),
             Some(record) => self.write_record(record.with_old(position)),
             None => self.write_record(Record::at(position)),
         }
     }
 
-    /// Returns false if a consumer has come in between.
-    pub(super) fn move_to(&mut self, from: Option<u64>, to: Option<u64>) -> Result<bool> {
+    pub(super) fn move_to(&mut self, from: Option<u64>, to: Option<u64>) -> Result<Move> {
         let (old, new) = (from.unwrap_or(0), to.unwrap_or(0));
+        // The move of a run that was killed may still arrive, so the record goes on naming it. A
+        // group that has completed its move to the start has a position.
+        let lacks_start = from.is_none() && matches!(self.key, OffsetKey::Group(_));
+        let is_open = |it: &Record| it.0 & HASH_MASK != hash(old) || lacks_start;
+        let unfinished = self.read_record()?.filter(is_open);
         let intent = Record::at(new).with_old(old);
-        self.write_record(intent)?;
+        if !self.write_record(intent)? {
+            return Ok(Move::Stale);
+        }
         let is_moved = self.store(from, to)?;
         let reached = if is_moved { new } else { old };
         let record = self.read_record()?;
         // If a second run has moved the position since, the record is left to that run.
         if self.read()?.unwrap_or(0) == reached {
             if record == Some(intent) {
-                self.write_record(Record::at(reached))?;
+                let closed = Record::at(reached);
+                self.write_record(unfinished.map_or(closed, |it| closed.after(it)))?;
             } else {
                 self.claim(reached)?;
             }
         }
-        Ok(is_moved)
+        Ok(if is_moved { Move::Done } else { Move::Refused })
     }
 
     fn store(&mut self, from: Option<u64>, to: Option<u64>) -> Result<bool> {
@@ -137,11 +161,15 @@ impl TargetPosition<'_, '_> {
         Ok(stored.map_err(Failure::Target)?.map(Record))
     }
 
-    fn write_record(&mut self, Record(record): Record) -> Result<()> {
-        let (partition, key) = (self.partition, OffsetKey::External(self.record));
-        self.writer
-            .with_retries(|it| it.write_offset(partition, key, Some(record), None))
-            .map_err(Failure::Target)
+    /// Returns false if the end has moved.
+    fn write_record(&mut self, Record(record): Record) -> Result<bool> {
+        let (partition, key, end) = (self.partition, OffsetKey::External(self.record), self.end);
+        let write =
+            |it: &mut Client<'_>| match it.write_offset(partition, key, Some(record), Some(end)) {
+                Err(Error::Status(status::END_MISMATCH)) => Ok(false),
+                written => written.map(|()| true),
+            };
+        self.writer.with_retries(write).map_err(Failure::Target)
     }
 }
 
@@ -155,6 +183,10 @@ mod tests {
         assert_eq!(named(Record::at(0)), [0]);
         assert_eq!(named(Record::at(9).with_old(5)), [5, 9]);
         assert_eq!(named(Record::at(9).with_old(5).with_old(8)), [8, 9]);
+        assert_eq!(
+            named(Record::at(9).after(Record::at(7).with_old(5))),
+            [7, 9]
+        );
         assert_eq!(Record::at(u64::MAX).0 >> 62, 1);
     }
 }

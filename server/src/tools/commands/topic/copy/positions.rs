@@ -18,7 +18,7 @@ use super::checkpoint::Cursor;
 use super::client::{Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
-use super::position_record::TargetPosition;
+use super::position_record::{Move, TargetPosition};
 use super::records::Records;
 use super::resume::Pair;
 use super::source::{self, Amount, Partition};
@@ -303,6 +303,7 @@ impl PositionCopy {
             target: sync.target,
             writer: &mut *pair.writer,
             partition: pair.target,
+            end: cursor.end,
             key,
             record: &sync.records.name(&subject),
         };
@@ -317,7 +318,9 @@ impl PositionCopy {
                 self.problems.extend(problem.map(|it| (owner.clone(), it)));
                 return Ok(true);
             }
-            position.claim(from)?;
+            if !position.claim(from)? {
+                return Ok(false);
+            }
         }
         self.moved_to.insert(subject.clone(), from);
         // Beyond the cursor, a second run may have copied more, and moved the position further.
@@ -336,9 +339,13 @@ impl PositionCopy {
             if problem == Some(Problem::NothingRead) {
                 self.update_hold(position.writer, position.partition, cursor, cx)?;
             }
-            if !position.move_to(present, wanted)? {
-                self.problems.insert(owner.clone(), Problem::MovedAtTarget);
-                return Ok(true);
+            match position.move_to(present, wanted)? {
+                Move::Done => {}
+                Move::Stale => return Ok(false),
+                Move::Refused => {
+                    self.problems.insert(owner.clone(), Problem::MovedAtTarget);
+                    return Ok(true);
+                }
             }
             cx.tally.positions.fetch_add(1, Relaxed);
             self.moved_to.insert(subject.clone(), to);
