@@ -98,3 +98,80 @@ fn a_script_can_edit_headers_and_the_others_keep_their_kinds() {
     kept.option("edited", TlvKind::STRING, b"new");
     assert_stored(&site, 1, &[kept.into_bytes()]);
 }
+
+/// Rewrites each number in a line as a tool does that reads it as a double.
+fn through_doubles(line: &str, write: fn(f64) -> String) -> String {
+    fn rewrite(value: &Value, write: fn(f64) -> String) -> String {
+        match value {
+            Value::Number(number) => write(number.as_f64().unwrap()),
+            Value::Object(pairs) => {
+                let pair = |(key, value)| format!("{}:{}", json!(key), rewrite(value, write));
+                format!("{{{}}}", Vec::from_iter(pairs.iter().map(pair)).join(","))
+            }
+            other => other.to_string(),
+        }
+    }
+    rewrite(&serde_json::from_str(line).unwrap(), write) + "\n"
+}
+
+#[test]
+fn numbers_survive_tools_that_read_them_as_doubles() {
+    let mut values: Vec<(u8, Vec<u8>)> = vec![(14, 20_f32.to_le_bytes().into())];
+    for float in [20.0, -20.0, 0.0, -0.0, 0.5, 1e18, 1e20, f64::NAN] {
+        values.push((15, float.to_le_bytes().into()));
+    }
+    let mut integers = vec![0, 5, (1 << 53) + 1, 1_234_567_890_123_456_789, 1 << 63];
+    integers.extend((1..64).map(|shift| 0xfedc_ba98_7654_3211_u64 >> shift));
+    for integer in integers {
+        for kind in [7, 12] {
+            values.extend([integer, !integer].map(|it| (kind, it.to_le_bytes().into())));
+        }
+    }
+    for kind in 3..=13 {
+        let size = TlvKind(kind).value_size().unwrap();
+        values.push((kind, vec![1; size]));
+    }
+    let block = |(kind, data): &(u8, Vec<u8>)| {
+        let mut block = TlvBuilder::new();
+        block.option("n", TlvKind(*kind), data);
+        block.into_bytes()
+    };
+    let blocks = Vec::from_iter(values.iter().map(block));
+    let mut site = Site::start(1);
+    let lines: String = blocks.iter().map(|block| line_with(block)).collect();
+    site.produce("s t --create --from-json", lines);
+    let shown = site.run("consume s t --json");
+    // The shortest digits as in jq, the same with ".0", an exponent, and every digit.
+    let tools: [fn(f64) -> String; 4] = [
+        |double| format!("{double}"),
+        |double| format!("{double:?}"),
+        |double| format!("{double:E}"),
+        |double| format!("{double:.*}", usize::from(double.fract() != 0.0)),
+    ];
+    let origins = |lines: &str| {
+        let parse = |line| serde_json::from_str::<Value>(line).unwrap()["origin_timestamp"].take();
+        Vec::from_iter(lines.lines().map(parse))
+    };
+    for (index, tool) in tools.into_iter().enumerate() {
+        let lines = String::from_iter(shown.lines().map(|line| through_doubles(line, tool)));
+        site.produce(&format!("s u{index} --create --from-json"), lines);
+        let copied = site.run(&format!("consume s u{index} --json"));
+        assert_eq!(origins(&copied), origins(&shown));
+    }
+    site.cluster.stop_all();
+    (1..=4).for_each(|topic| assert_stored(&site, topic, &blocks));
+}
+
+#[test]
+fn numbers_without_a_block_and_edits_within_a_double_are_exact() {
+    let site = Site::start(1);
+    // Release 0.7.0 wrote no block for these.
+    let headers = json!({ "float": 20.0, "large": 1_234_567_890_123_456_789_u64, "low": -5 });
+    let line = json!({ "headers": headers, "payload": "a" });
+    site.produce("s t --create --from-json", line.to_string());
+    let mut line = site.json("consume s t");
+    assert_eq!(line["headers"], headers);
+    line["headers"]["large"] = json!(1_234_567_890_123_456_790_u64);
+    site.produce("s u --create --from-json", line.to_string());
+    assert_eq!(site.json("consume s u")["headers"], line["headers"]);
+}

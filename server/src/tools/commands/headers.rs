@@ -1,12 +1,13 @@
 //! A message's headers as JSON, and back.
 //!
-//! A JSON object does not keep the widths of numbers, the kinds of keys, or their order. Where that
-//! would change a block of headers, the block travels beside the object. The object still decides
-//! which headers there are, so a script can edit it.
+//! A JSON object does not keep the widths of numbers, the kinds of keys, or their order, and many
+//! tools read every number as a double. Where that could change a block of headers, the block
+//! travels beside the object. The object still decides which headers there are, so a script can
+//! edit it.
 
 use base64ct::{Base64, Encoding as _};
 use biplane_wire::{TlvBlock, TlvBuilder, TlvField, TlvKind};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Number, Value, json};
 
 const I64: TlvKind = TlvKind(7);
 const F64: TlvKind = TlvKind(15);
@@ -17,8 +18,11 @@ pub(super) fn to_json(bytes: &[u8]) -> (Value, Option<String>) {
         // The producer may have encrypted them.
         return (Base64::encode_string(bytes).into(), None);
     };
-    let readable = Value::Object(object(block));
-    let is_exact = from_json(&readable, None).is_ok_and(|rebuilt| rebuilt == bytes);
+    let pairs = object(block);
+    // Small numbers change too: one tool writes 20.0 as 20, and another 20 as 20.0.
+    let has_number = pairs.values().any(Value::is_number);
+    let readable = Value::Object(pairs);
+    let is_exact = !has_number && from_json(&readable, None).is_ok_and(|rebuilt| rebuilt == bytes);
     (readable, (!is_exact).then(|| Base64::encode_string(bytes)))
 }
 
@@ -57,9 +61,25 @@ pub(super) fn decoded(text: &str) -> Result<Vec<u8>, String> {
     Base64::decode_vec(text).map_err(|error| error.to_string())
 }
 
-/// Tools such as `jq` write 1.0 as 1.
+/// Whether `given` is `shown`, or what a tool writes after it has read `shown` as a double.
 fn is_same(shown: &Value, given: &Value) -> bool {
-    shown == given || shown.is_f64() && shown.as_f64() == given.as_f64()
+    if shown == given {
+        return true;
+    }
+    let Some(double) = shown.as_f64().filter(|it| given.as_f64() == Some(*it)) else {
+        return false;
+    };
+    match given.as_number().and_then(Number::as_i128) {
+        // Many integers share a double, and an exact tool may have changed one into another.
+        Some(integer) if !shown.is_f64() => is_rounded_from(integer, double as i128),
+        _ => true,
+    }
+}
+
+/// Whether `rounded` is `exact` with any number of its last digits rounded to zeros.
+fn is_rounded_from(rounded: i128, exact: i128) -> bool {
+    let mut units = (0..=u64::MAX.ilog10()).map(|zeros| 10_i128.pow(zeros));
+    units.any(|unit| rounded % unit == 0 && (rounded - exact).abs() < unit)
 }
 
 fn object(block: TlvBlock<'_>) -> Map<String, Value> {

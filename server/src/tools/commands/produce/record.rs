@@ -5,19 +5,21 @@ use std::fmt;
 use biplane_wire::USER_HEADERS_SIZE_MAX;
 use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 use crate::tools::commands::headers::{self, decoded};
 
 /// The fields that the cluster assigns. They are expected in the output of `consume`, which has
 /// both, and so need no warning there.
 const ASSIGNED: [&str; 2] = ["offset", "timestamp"];
+/// Up to this value, a double holds every integer.
+const DOUBLE_INTEGER_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 #[derive(Default)]
 struct Line {
-    partition: Option<u32>,
+    partition: Option<Number>,
     id: Option<String>,
-    origin_timestamp: Option<u64>,
+    origin_timestamp: Option<Number>,
     headers: Option<Value>,
     headers_base64: Option<String>,
     payload: Option<String>,
@@ -115,9 +117,9 @@ impl Record {
         }
         let id = line.id.map(|text| text.parse()).transpose();
         Ok(Self {
-            partition: line.partition,
+            partition: integer(line.partition, "partition", text)?,
             id: id.map_err(|_| "its id is no number")?,
-            origin_timestamp: line.origin_timestamp,
+            origin_timestamp: integer(line.origin_timestamp, "origin_timestamp", text)?,
             headers,
             payload,
             ignored: line.ignored,
@@ -125,7 +127,33 @@ impl Record {
     }
 }
 
+/// Reads the field `name` of `line`. A tool that keeps numbers as doubles may write 2 as 2.0.
+fn integer<T: TryFrom<u64>>(
+    number: Option<Number>,
+    name: &str,
+    line: &[u8],
+) -> Result<Option<T>, String> {
+    let Some(number) = number else {
+        return Ok(None);
+    };
+    let from_double = || {
+        let quoted: Value = serde_json::from_slice(&with_quoted_numbers(line)).ok()?;
+        let double = exact_float(&quoted[name])?;
+        let is_integer = double.fract() == 0.0 && (0.0..=DOUBLE_INTEGER_MAX).contains(&double);
+        is_integer.then_some(double as u64)
+    };
+    let integer = number.as_u64().or_else(from_double);
+    match integer.map(T::try_from) {
+        Some(Ok(integer)) => Ok(Some(integer)),
+        _ => Err(format!("its {name} cannot be {number}")),
+    }
+}
+
 /// The JSON parser can miss a float by its last bit, so the standard library reads the digits.
+fn exact_float(quoted: &Value) -> Option<f64> {
+    quoted.as_str()?.parse().ok()
+}
+
 fn correct_floats(headers: &mut Value, line: &[u8]) -> serde_json::Result<()> {
     let pairs = headers.as_object_mut().into_iter().flatten();
     let floats: Vec<_> = pairs.filter(|(_, value)| value.is_f64()).collect();
@@ -134,7 +162,7 @@ fn correct_floats(headers: &mut Value, line: &[u8]) -> serde_json::Result<()> {
     }
     let quoted: Value = serde_json::from_slice(&with_quoted_numbers(line))?;
     for (key, value) in floats {
-        if let Some(Ok(exact)) = quoted["headers"][key].as_str().map(str::parse::<f64>) {
+        if let Some(exact) = exact_float(&quoted["headers"][key]) {
             *value = exact.into();
         }
     }
