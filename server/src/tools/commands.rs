@@ -3,6 +3,7 @@
 mod apply;
 mod checkpoint_group;
 mod consume;
+mod copied;
 mod distance;
 mod group;
 mod headers;

@@ -7,6 +7,7 @@ mod positions;
 mod refusals;
 mod scene;
 mod sources;
+mod times;
 
 use serde_json::json;
 
@@ -52,7 +53,7 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     assert_eq!(messages(&site, "other/u"), messages(&site, "s/t"));
     let positions = |topic| {
         let mut rows = scene::consumers(&site, topic);
-        rows.retain(|name, _| !name.starts_with("copy-"));
+        rows.retain(|name, _| !name.starts_with("copy-") && name != "biplane-copied");
         rows
     };
     assert_eq!(positions("other/u"), positions("s/t"));
@@ -78,9 +79,9 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     );
     site.run("topic copy other/u s third");
     assert_eq!(messages(&site, "s/third"), messages(&site, "s/t"));
-    assert_eq!(scene::consumers(&site, "s/third").len(), 5);
+    assert_eq!(scene::consumers(&site, "s/third").len(), 6);
     site.run("topic copy s t s/bare --no-positions");
-    assert_eq!(scene::consumers(&site, "s/bare").len(), 1);
+    assert_eq!(scene::consumers(&site, "s/bare").len(), 2);
 }
 
 #[test]

@@ -1,11 +1,19 @@
 //! The name of the consumer group in which `biplane topic copy` keeps its checkpoints.
 
+use super::copied;
+
 const PREFIX: &str = "copy-";
 const DIGITS: usize = 16;
 
 /// Returns the group's name for the source with this hash.
 pub(super) fn name(source_hash: u64) -> String {
     format!("{PREFIX}{source_hash:0DIGITS$x}")
+}
+
+/// Whether the group has checkpoints or the record of copied messages. Neither has a meaning in
+/// another topic.
+pub(super) fn belongs_to_copy(name: &str) -> bool {
+    name == copied::GROUP || is_checkpoint_group(name)
 }
 
 pub(super) fn is_checkpoint_group(name: &str) -> bool {

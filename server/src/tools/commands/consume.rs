@@ -12,7 +12,9 @@ mod read_progress;
 mod reader;
 mod rendering;
 mod span;
+mod stored;
 mod unstored;
+mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +27,10 @@ use self::backlog::Backlog;
 use self::member::Member;
 use self::output::{Format, Output, Written};
 use self::reader::Reader;
+pub(super) use self::span::offset_by_origin;
 use super::Common;
 use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
-use super::values::{self, Position};
+use super::values::{self, Position, Timestamps};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Cluster, Outcome, Session};
 use crate::tools::deadline;
@@ -57,6 +60,9 @@ pub(super) struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     until: Option<Position>,
+    /// Which timestamps a time means [default: the server's, but none among copied messages]
+    #[arg(long, value_name = "KIND")]
+    timestamps: Option<Timestamps>,
     /// Wait for new messages; without it, end with those that are there now
     #[arg(long, short)]
     follow: bool,

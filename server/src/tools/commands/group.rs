@@ -5,16 +5,18 @@
 mod apply;
 mod retention;
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::list::{self, ListArgs};
 use super::topic_address::{TopicAddress, TopicArgs};
-use super::values::{self, Destination, Position};
-use super::{Common, distance, members};
+use super::values::{self, Destination, Position, Timestamps};
+use super::{Common, consume, copied, distance, members};
 use crate::driver::os::runtime::block_on;
-use crate::tools::connect::{Cluster, Error, Node, Outcome};
+use crate::tools::connect::{Cluster, Error, Node, Outcome, Session};
 use crate::tools::names::{Intent, Target};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
@@ -59,6 +61,9 @@ pub(super) struct SeekArgs {
     /// 2026-01-31T09:00:00Z; +N and -N count from where it stands
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: Destination,
+    /// Which timestamps a time means [default: the server's, but none among copied messages]
+    #[arg(long, value_name = "KIND")]
+    timestamps: Option<Timestamps>,
     /// Only these partitions, with commas
     #[arg(long, value_delimiter = ',')]
     partition: Vec<u64>,
@@ -93,6 +98,9 @@ struct Group {
     /// group id is used again.
     #[serde(skip)]
     topic_record: Value,
+    /// The topic's record of [copied] messages, by partition.
+    #[serde(skip)]
+    copied: BTreeMap<u64, u64>,
 }
 
 impl Group {
@@ -137,6 +145,14 @@ pub(super) fn run(command: GroupCommand) -> Outcome<()> {
 
 fn rows(all: &[impl Serialize]) -> Vec<Value> {
     all.iter().map(|row| json!(row)).collect()
+}
+
+fn copied_records(consumers: &[Value]) -> BTreeMap<u64, u64> {
+    let is_record = |row: &&Value| row["kind"] == "group" && row["consumer"] == copied::GROUP;
+    let rows = consumers.iter().filter(is_record);
+    rows.flat_map(|row| items(&row["partitions"]))
+        .filter_map(|it| Some((number(&it["partition"]), it["external_offset"].as_u64()?)))
+        .collect()
 }
 
 impl Group {
@@ -255,6 +271,7 @@ impl GroupAddress {
             stalled_seconds: row["stalled_seconds"].as_u64(),
             partitions,
             topic_record,
+            copied: copied_records(&figures.rows),
             stream_id: number(&row["stream_id"]),
             topic_path: format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]),
         })
@@ -314,6 +331,8 @@ impl SeekArgs {
             )
             .into());
         }
+        // It connects at its first request, which only a search by origin makes.
+        let mut session = Session::new(cluster, address.topic_address.identifiers())?;
         let mut moves = Vec::new();
         for progress in &group.partitions {
             let partition = progress.partition;
@@ -348,7 +367,17 @@ impl SeekArgs {
                     )
                     .into());
                 }
-                Position::Time(micros) => first_from("timestamp", micros)?,
+                Position::Time(micros) if self.timestamps == Some(Timestamps::Origin) => session
+                    .with_retries(|it| consume::offset_by_origin(it, partition as u32, micros))?
+                    .min(end_offset),
+                Position::Time(micros) => {
+                    let found = first_from("timestamp", micros)?;
+                    if self.timestamps.is_none() && found < end_offset {
+                        let record = group.copied.get(&partition).copied();
+                        copied::check_search(partition as u32, found, record)?;
+                    }
+                    found
+                }
             };
             moves.push(Move {
                 partition,
@@ -413,8 +442,12 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     }
     let name = group.group.as_str().unwrap_or_default();
     let unread = words::messages(group.lag);
-    let action =
-        format!("delete group {name:?} of {topic_address} and its offsets, with {unread} to read");
+    let loss = if name == copied::GROUP {
+        "without which a search by time among the copied messages is wrong".to_owned()
+    } else {
+        format!("with {unread} to read")
+    };
+    let action = format!("delete group {name:?} of {topic_address} and its offsets, {loss}");
     address.confirm(&cluster, &args.consent, &group, &action)?;
     cluster
         .delete(&group.topic_record, &group.path())

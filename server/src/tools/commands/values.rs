@@ -178,6 +178,15 @@ impl FromStr for Position {
     }
 }
 
+/// The timestamps that a [`Position::Time`] is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Timestamps {
+    /// By the producers' clocks, which `topic copy` keeps. The search reads the whole partition
+    Origin,
+    /// By the cluster's clock, even where that is the time of a copy
+    Server,
+}
+
 /// Where a seek leads.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Destination {

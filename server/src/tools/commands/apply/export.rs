@@ -14,7 +14,7 @@ use super::inventory::{Inventory, is_root};
 use super::settings;
 use crate::core::options::{DURABILITY, FACTOR};
 use crate::tools::commands::Common;
-use crate::tools::commands::checkpoint_group::is_checkpoint_group;
+use crate::tools::commands::checkpoint_group::belongs_to_copy;
 use crate::tools::commands::rights::named::NamedRights;
 use crate::tools::commands::topic::declared::{SEGMENT_SIZE, SIZE_LIMIT};
 use crate::tools::connect::{Cluster, Outcome};
@@ -91,9 +91,9 @@ fn topics(
                 ));
             }
             let groups = groups.into_iter().flatten();
-            let (checkpoints, groups): (Vec<_>, Vec<_>) =
-                groups.partition(|group| is_checkpoint_group(group));
-            for group in checkpoints {
+            let (of_copies, groups): (Vec<_>, Vec<_>) =
+                groups.partition(|group| belongs_to_copy(group));
+            for group in of_copies {
                 words::complain(format_args!(
                     "omitted group {group:?} of {subject}, which belongs to `topic copy`"
                 ));

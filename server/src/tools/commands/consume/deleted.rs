@@ -2,11 +2,9 @@
 //! read of those with the oldest message that is left, and without an error.
 
 use biplane_partition_plane::restore_jump::last_target;
-use biplane_wire::request::GetConsumerOffset;
-use biplane_wire::response::ConsumerOffset;
-use biplane_wire::{ClientCode, Codec as _, Consumer, OptionalPartition};
+use biplane_wire::Consumer;
 
-use super::span;
+use super::{span, stored};
 use crate::tools::connect::{Outcome, Session};
 use crate::tools::words;
 
@@ -31,7 +29,7 @@ impl Expected {
         reached: u64,
     ) -> Outcome<()> {
         if matches!(self, Self::AfterStored) {
-            let stored = stored_offset(session, consumer, partition)?;
+            let stored = stored::offset(session, consumer, partition)?;
             *self = stored.map_or(Self::Oldest, |last| Self::Offset(last.saturating_add(1)));
         }
         if let Self::Offset(next) = self
@@ -51,27 +49,5 @@ impl Expected {
             }
         }
         Ok(())
-    }
-}
-
-fn stored_offset(
-    session: &mut Session<'_>,
-    consumer: Consumer<'_>,
-    partition: u32,
-) -> Outcome<Option<u64>> {
-    let (primary, context) = session.route(partition)?;
-    let body = GetConsumerOffset {
-        consumer,
-        stream: session.stream,
-        topic: session.topic,
-        partition: OptionalPartition(Some(partition)),
-    }
-    .encode();
-    let reply = session.at(primary, |link| {
-        link.read(ClientCode::GetConsumerOffset.as_u32(), context, &body)
-    })?;
-    match reply.body() {
-        [] => Ok(None),
-        body => Ok(Some(ConsumerOffset::decode(body)?.stored_offset)),
     }
 }

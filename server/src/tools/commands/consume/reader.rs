@@ -20,6 +20,7 @@ use super::deleted::Expected;
 use super::output::Delivery;
 use super::span::{self, Span};
 use super::unstored::{Delivered, Unstored};
+use super::window::Window;
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
@@ -40,7 +41,7 @@ const UNGROUPED_CONSUMER: Consumer<'static> = Consumer {
     kind: ConsumerKind::Consumer,
     id: Identifier::Numeric(1),
 };
-const AGAIN: Error = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
+pub(super) const AGAIN: Error = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
 const NOT_OWNED: ErrorCode = ErrorCode::ConsumerGroupPartitionNotOwned;
 
 #[derive(Clone, Copy)]
@@ -86,6 +87,7 @@ pub(super) enum Stored {
 pub(super) struct Reader<'a> {
     session: Session<'a>,
     args: &'a ConsumeArgs,
+    window: Window,
     topic_address: &'a TopicAddress,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
@@ -111,6 +113,7 @@ impl<'a> Reader<'a> {
         let mut reader = Self {
             session,
             args,
+            window: Window::of(args),
             topic_address,
             group,
             cursors: BTreeMap::new(),
@@ -131,7 +134,8 @@ impl<'a> Reader<'a> {
             .filter(|_| args.group.is_none())
         {
             let (span, cursor) = reader.session.with_retries(|session| {
-                let span = Span::find(session, partition, from, args.until)?;
+                let span =
+                    Span::find(session, partition, from, reader.window.end, args.timestamps)?;
                 Ok((span, begin(session, args, span, from)?))
             })?;
             spans.push(span);
@@ -184,7 +188,8 @@ impl<'a> Reader<'a> {
         for partition in partitions {
             if let Entry::Vacant(entry) = self.cursors.entry(partition) {
                 let session = &mut self.session;
-                let span = Span::find(session, partition, Position::Start, self.args.until)?;
+                let (until, timestamps) = (self.window.end, self.args.timestamps);
+                let span = Span::find(session, partition, Position::Start, until, timestamps)?;
                 let mut cursor = begin(session, self.args, span, Position::Start)?;
                 if self.group.is_some() {
                     cursor.move_to(None);
@@ -294,10 +299,6 @@ impl<'a> Reader<'a> {
             .entries
             .iter()
             .all(|(entry, _)| entry.messages_count == 0);
-        let earliest = match self.args.from {
-            Position::Time(micros) => micros,
-            _ => 0,
-        };
         let consumer = self.consumer();
         for (entry, records) in &fetched.entries {
             let partition = entry.partition;
@@ -327,17 +328,17 @@ impl<'a> Reader<'a> {
                 let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
                 let timestamp = batch.header().base_timestamp();
                 let first_origin = batch.header().origin_timestamp();
-                for frame in batch.frames().filter(|_| timestamp >= earliest) {
-                    let offset = batch.offset_of(&frame);
-                    if offset < cursor.end {
-                        let delta = u64::from(frame.header.timestamp_delta());
-                        deliver(Delivery {
-                            partition,
-                            offset,
-                            timestamp,
-                            origin_timestamp: first_origin.saturating_add(delta),
-                            frame,
-                        });
+                for frame in batch.frames() {
+                    let delta = u64::from(frame.header.timestamp_delta());
+                    let message = Delivery {
+                        partition,
+                        offset: batch.offset_of(&frame),
+                        timestamp,
+                        origin_timestamp: first_origin.saturating_add(delta),
+                        frame,
+                    };
+                    if message.offset < cursor.end && self.window.contains(&message) {
+                        deliver(message);
                         page.messages += 1;
                     }
                 }

@@ -3,12 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use biplane_wire::v12::{DeferredPoll, PollHead, code};
+use biplane_wire::v12::{Context, DeferredPoll, PollHead, code};
 use biplane_wire::{Batches, Codec as _, PollingKind, PollingStrategy, Verify};
 
-use super::reader::{limits, poll, strategy};
-use crate::tools::commands::distance;
-use crate::tools::commands::values::Position;
+use super::reader::{AGAIN, limits, poll, strategy};
+use super::stored;
+use crate::tools::commands::values::{Position, Timestamps};
+use crate::tools::commands::{copied, distance};
 use crate::tools::connect::{Error, Outcome, Session};
 use crate::tools::words;
 
@@ -31,15 +32,16 @@ impl Span {
         partition: u32,
         from: Position,
         until: Option<Position>,
+        timestamps: Option<Timestamps>,
     ) -> Outcome<Self> {
         let mut probe = Probe::open(session, partition)?;
         let end = probe.end;
         let until = probe
-            .offset_of(until.unwrap_or(Position::End), end)?
+            .offset_of(until.unwrap_or(Position::End), end, timestamps)?
             .min(end);
         Ok(Self {
             partition,
-            from: probe.offset_of(from, until)?,
+            from: probe.offset_of(from, until, timestamps)?,
             until,
             end,
         })
@@ -49,6 +51,16 @@ impl Span {
 /// The offset of the partition's oldest message, or its end if it has none.
 pub(super) fn oldest_offset(session: &mut Session<'_>, partition: u32) -> Outcome<u64> {
     Probe::open(session, partition)?.first(strategy(PollingKind::Offset, 0), 1)
+}
+
+/// The offset of the first message whose origin timestamp is at least `micros`, or else the
+/// partition's end.
+pub(in crate::tools::commands) fn offset_by_origin(
+    session: &mut Session<'_>,
+    partition: u32,
+    micros: u64,
+) -> Outcome<u64> {
+    Probe::open(session, partition)?.by_origin(micros)
 }
 
 /// Refuses a `--from` after `--until`, where that is evident without asking the server.
@@ -80,6 +92,12 @@ pub(super) fn warn_if_empty(spans: &[Span]) {
     }
 }
 
+/// A message in the reply to a probe.
+struct Seen {
+    offset: u64,
+    origin_timestamp: u64,
+}
+
 /// Polls one partition to learn where its messages are.
 struct Probe<'s, 'a> {
     session: &'s mut Session<'a>,
@@ -102,9 +120,9 @@ impl<'s, 'a> Probe<'s, 'a> {
         Ok(probe)
     }
 
-    /// Polls once for `count` messages. Returns the reply's header, and the offsets of the messages
-    /// that fit into the reply.
-    fn peek(&mut self, at: PollingStrategy, count: u64) -> Outcome<(PollHead, Vec<u64>)> {
+    /// Polls once for `count` messages. Returns the reply's header, and the messages that fit into
+    /// the reply.
+    fn peek(&mut self, at: PollingStrategy, count: u64) -> Outcome<(PollHead, Vec<Seen>)> {
         let (primary, context) = self.session.route(self.partition)?;
         let mut request = poll(self.session, self.partition, at);
         request.count = count.try_into().unwrap_or(u32::MAX);
@@ -114,28 +132,69 @@ impl<'s, 'a> Probe<'s, 'a> {
         })?;
         let parts = reply.body().split_at_checked(PollHead::SIZE);
         let (head, records) = parts.unwrap_or_default();
-        let mut offsets = Vec::new();
+        let mut seen = Vec::new();
         for batch in Batches::new(records, Verify::Layout) {
             let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
-            offsets.extend(batch.frames().map(|frame| batch.offset_of(&frame)));
+            let first_origin = batch.header().origin_timestamp();
+            seen.extend(batch.frames().map(|frame| Seen {
+                offset: batch.offset_of(&frame),
+                origin_timestamp:
+                    first_origin.saturating_add(frame.header.timestamp_delta().into()),
+            }));
         }
-        Ok((PollHead::decode(head)?, offsets))
+        Ok((PollHead::decode(head)?, seen))
     }
 
     /// Returns the first offset that this poll finds, or else the end of the partition.
     fn first(&mut self, at: PollingStrategy, count: u64) -> Outcome<u64> {
-        let (_, offsets) = self.peek(at, count)?;
-        Ok(offsets
-            .first()
-            .map_or(self.end, |first| self.end.min(*first)))
+        let (_, seen) = self.peek(at, count)?;
+        Ok(seen.first().map_or(self.end, |it| self.end.min(it.offset)))
     }
 
-    fn offset_of(&mut self, position: Position, until: u64) -> Outcome<u64> {
+    /// A node has no index of origin timestamps, so the command reads the messages.
+    fn by_origin(&mut self, micros: u64) -> Outcome<u64> {
+        let mut next = 0;
+        while next < self.end {
+            let (head, seen) = self.peek(strategy(PollingKind::Offset, next), self.end - next)?;
+            if let Some(found) = seen.iter().find(|it| it.origin_timestamp >= micros) {
+                return Ok(self.end.min(found.offset));
+            }
+            next = match seen.last() {
+                Some(last) => last.offset + 1,
+                // A reply without a context means that the partition could not serve the poll.
+                None if head.context == Context::default() => return Err(AGAIN),
+                None => break,
+            };
+            // The search can outlast the lease of a group's member.
+            self.session.keep_alive()?;
+        }
+        Ok(self.end)
+    }
+
+    fn by_time(&mut self, micros: u64, timestamps: Option<Timestamps>) -> Outcome<u64> {
+        if timestamps == Some(Timestamps::Origin) {
+            return self.by_origin(micros);
+        }
+        let found = self.first(strategy(PollingKind::Timestamp, micros), 1)?;
+        if timestamps.is_none() && found < self.end {
+            // A running copy extends the record before each batch, so it is read after the search.
+            let record = stored::external_offset(self.session, copied::GROUP, self.partition)?;
+            copied::check_search(self.partition, found, record)?;
+        }
+        Ok(found)
+    }
+
+    fn offset_of(
+        &mut self,
+        position: Position,
+        until: u64,
+        timestamps: Option<Timestamps>,
+    ) -> Outcome<u64> {
         match position {
             Position::Start => Ok(0),
             Position::End => Ok(self.end),
             Position::Offset(offset) => Ok(offset),
-            Position::Time(micros) => self.first(strategy(PollingKind::Timestamp, micros), 1),
+            Position::Time(micros) => self.by_time(micros, timestamps),
             Position::BeforeEnd(count) => self.before(until, count),
         }
     }
@@ -168,9 +227,9 @@ impl<'s, 'a> Probe<'s, 'a> {
         let mut count = 0;
         while !range.is_empty() {
             let at = strategy(PollingKind::Offset, range.start);
-            let (_, offsets) = self.peek(at, range.end - range.start)?;
-            count += offsets.partition_point(|offset| *offset < range.end) as u64;
-            range.start = offsets.last().map_or(range.end, |last| last + 1);
+            let (_, seen) = self.peek(at, range.end - range.start)?;
+            count += seen.partition_point(|it| it.offset < range.end) as u64;
+            range.start = seen.last().map_or(range.end, |last| last.offset + 1);
         }
         Ok(count)
     }

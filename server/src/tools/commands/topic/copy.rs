@@ -7,6 +7,7 @@
 mod checkpoint;
 mod client;
 mod context;
+mod copied_record;
 mod description;
 mod failure;
 mod from_backup;
@@ -30,6 +31,7 @@ use clap::Args;
 use serde_json::json;
 
 use self::context::{Context, Tally};
+use self::copied_record::CopiedRecord;
 use self::failure::{Failure, Result};
 use self::from_backup::BackupSource;
 use self::from_cluster::ClusterSource;
@@ -42,7 +44,7 @@ use crate::tools::archive::generations::Generation;
 use crate::tools::commands::produce::REQUEST_OVERHEAD;
 use crate::tools::commands::produce::stop::Stop;
 use crate::tools::commands::topic_address::{FAILOVER_TIMEOUT, TopicAddress};
-use crate::tools::commands::{Common, checkpoint_group, values};
+use crate::tools::commands::{Common, checkpoint_group, copied, values};
 use crate::tools::connect::{Access, Address, Cluster, Outcome, Settings};
 use crate::tools::names::{Intent, Numbers, split_topic_path};
 use crate::tools::{deadline, terminal, words};
@@ -276,12 +278,14 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
         request_capacity: request_size_max.saturating_sub(REQUEST_OVERHEAD),
         busy_workers: 0.into(),
         tally: &tally,
+        copied: CopiedRecord::default(),
         progress: None.into(),
         stop,
         has_failed: false.into(),
     };
     let mut job = Job::new(&*source, description, !args.no_positions, cx);
     let target = job.prepare(&cluster, &address)?;
+    target.ensure_checkpoint_group(copied::GROUP)?;
     let release = source.release_advice(job.cx.consumer).map(|advice| {
         format!(
             "until a run is complete, this copy has offsets at the source, for which retention \
@@ -298,6 +302,8 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     drop(job.cx.progress.lock().take());
     if outcome.is_ok() {
         job.unpin().unwrap_or_else(words::complain);
+    } else if let Ok(mut writer) = target.client() {
+        job.cx.copied.trim_after_failure(&mut writer);
     }
     if tally.has_pinned.load(Relaxed) {
         release.iter().for_each(words::complain);

@@ -14,7 +14,7 @@ use crate::tools::commands::apply::change::{Change, Difference, Subject, Work};
 use crate::tools::commands::apply::file::{Declaration, Located, Topic};
 use crate::tools::commands::apply::inventory::{Inventory, Stream, id_of};
 use crate::tools::commands::apply::settings;
-use crate::tools::commands::checkpoint_group::is_checkpoint_group;
+use crate::tools::commands::checkpoint_group::belongs_to_copy;
 use crate::tools::commands::topic::declared::{self, SIZE_LIMIT};
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values;
@@ -372,8 +372,7 @@ impl Planner<'_> {
             let change = Change::new(subject, work);
             self.plan.add(self.inventory, action, group.line, change);
         }
-        let is_unlisted =
-            |name: &&String| !wanted.contains_key(*name) && !is_checkpoint_group(name);
+        let is_unlisted = |name: &&String| !wanted.contains_key(*name) && !belongs_to_copy(name);
         let unlisted = present.iter().filter(is_unlisted);
         self.plan.unlisted.extend(unlisted.map(|it| subject_of(it)));
         Ok(())
@@ -381,8 +380,8 @@ impl Planner<'_> {
 }
 
 fn group_name(name: &str) -> Result<String, String> {
-    if is_checkpoint_group(name) {
-        return Err("such names are for the checkpoints of `topic copy`".to_owned());
+    if belongs_to_copy(name) {
+        return Err("such names are for the groups of `topic copy`".to_owned());
     }
     values::new_name(name)
 }

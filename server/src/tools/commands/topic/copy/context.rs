@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
 
+use super::copied_record::CopiedRecord;
 use super::page::Batch;
 use crate::tools::commands::produce::stop::Stop;
 use crate::tools::progress::Progress;
@@ -41,6 +42,7 @@ pub(super) struct Context<'a> {
     /// The number of workers in the present round.
     pub(super) busy_workers: AtomicUsize,
     pub(super) tally: &'a Tally,
+    pub(super) copied: CopiedRecord,
     /// `None` once the copy has caught up.
     pub(super) progress: Mutex<Option<Progress>>,
     pub(super) stop: &'a Stop,

@@ -269,6 +269,9 @@ impl PartitionCopy {
         {
             return Ok(());
         }
+        if let Err(error) = cx.copied.trim(&mut links.writer, self.target, cursor.end) {
+            return self.settle::<()>(Err(error), &mut links.writer).map(drop);
+        }
         self.pin_progress(links, cx);
         if let Some(positions) = positions {
             let mut pair = self.pair(links);
@@ -387,7 +390,8 @@ impl PartitionCopy {
                 }
                 self.confirms_checkpoint = true;
             }
-            let outcome = writer.send(self.target, cursor.end, &batch);
+            let (end, left) = (cursor.end, self.until.saturating_sub(batch.first));
+            let outcome = cx.copied.send(writer, self.target, end, &batch, left);
             let Some(base_offset) = self.settle(outcome, writer)? else {
                 break;
             };

@@ -20,7 +20,7 @@ use super::failure::{Failure, Result};
 use super::resume::Pair;
 use super::source::{self, Amount, Partition};
 use super::target::Target;
-use crate::tools::commands::checkpoint_group::is_checkpoint_group;
+use crate::tools::commands::checkpoint_group::belongs_to_copy;
 
 /// The consumers of all copies have ids in this range, so that no copy takes another's offsets for
 /// a position. A server keeps only a consumer's id, and not its name.
@@ -97,7 +97,7 @@ pub(super) struct Positions {
 
 impl Positions {
     pub(super) fn add_group(&mut self, name: &str, group: Group) {
-        if !is_checkpoint_group(name) {
+        if !belongs_to_copy(name) {
             self.groups.insert(name.to_owned(), group);
         }
     }
@@ -109,7 +109,7 @@ impl Positions {
                 true
             }
             Owner::Consumer(_) => false,
-            Owner::Group(name) | Owner::External(name) => is_checkpoint_group(name),
+            Owner::Group(name) | Owner::External(name) => belongs_to_copy(name),
         };
         if !is_of_copy {
             self.by_partition
