@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use super::copied;
 use crate::core::copy_records;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::items;
@@ -21,9 +22,10 @@ pub(super) fn is_checkpoint_group(name: &str) -> bool {
         .is_some_and(|hash| hash.len() == DIGITS && hash.bytes().all(is_digit))
 }
 
-/// Whether the group holds the checkpoints or a record of a copy.
+/// Whether the group holds the checkpoints or a record of a copy. Neither has a meaning in another
+/// topic.
 pub(super) fn belongs_to_copy(name: &str) -> bool {
-    is_checkpoint_group(name) || copy_records::subject(name).is_some()
+    name == copied::GROUP || is_checkpoint_group(name) || copy_records::subject(name).is_some()
 }
 
 /// Deletes the records of the group that was at `path`, if it was a checkpoint group.

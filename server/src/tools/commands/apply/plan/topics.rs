@@ -381,7 +381,7 @@ impl Planner<'_> {
 
 fn group_name(name: &str) -> Result<String, String> {
     if belongs_to_copy(name) {
-        return Err("such names are for the checkpoints of `topic copy`".to_owned());
+        return Err("such names are for the groups of `topic copy`".to_owned());
     }
     values::new_name(name)
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use parking_lot::Mutex;
 
 use super::checkpoint::Salt;
+use super::copied_record::CopiedRecord;
 use super::page::Batch;
 use super::source::Partition;
 use crate::tools::commands::produce::stop::Stop;
@@ -47,6 +48,7 @@ pub(super) struct Context<'a> {
     /// The number of workers in the present round.
     pub(super) busy_workers: AtomicUsize,
     pub(super) tally: &'a Tally,
+    pub(super) copied: CopiedRecord,
     /// `None` once the copy has caught up.
     pub(super) progress: Mutex<Option<Progress>>,
     pub(super) stop: &'a Stop,
