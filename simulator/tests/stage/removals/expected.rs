@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskPath, read_file};
 use biplane_partition_plane::ConsumerKey;
+use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_wire::{GroupId, xxh3};
 
 use super::client::{self, PAYLOAD, Partition, Request, STALL_TIMEOUT, TIMEOUT, VICTIMS, group_of};
@@ -235,6 +236,7 @@ impl Expected {
                 ["offsets", "groups", id] => id.parse().ok().map(ConsumerKey::Group),
                 _ => None,
             };
+            let key = key.filter(|key| is_of_client(*key));
             // A start quarantines the bytes that it cuts from a torn segment, and a copy of a torn
             // offset file.
             let is_torn_copy = folder.contains(".fenced.")
@@ -265,7 +267,15 @@ fn is_for_partition(request: Request) -> bool {
 fn offsets_of(stage: &Stage, node: u8, partition: Partition) -> BTreeMap<ConsumerKey, u64> {
     let machine = stage.play.machine(node).expect("it runs");
     let offsets = machine.consumer_offsets(group_of(partition));
-    offsets.into_iter().collect()
+    offsets
+        .into_iter()
+        .filter(|it| is_of_client(it.0))
+        .collect()
+}
+
+/// A purge stores its start, and "nothing read yet" for each group.
+fn is_of_client(key: ConsumerKey) -> bool {
+    key.meaning() == Meaning::LastRead
 }
 
 /// Changes with each request to the metadata group, and not with logins.
