@@ -49,7 +49,7 @@ use crate::tools::archive::generations::Generation;
 use crate::tools::commands::produce::REQUEST_OVERHEAD;
 use crate::tools::commands::produce::stop::Stop;
 use crate::tools::commands::topic_address::{FAILOVER_TIMEOUT, TopicAddress};
-use crate::tools::commands::{Common, checkpoint_group, copied, values};
+use crate::tools::commands::{Common, checkpoint_group, values};
 use crate::tools::connect::{Access, Address, Cluster, Outcome, Settings};
 use crate::tools::names::{Intent, Numbers, split_topic_path};
 use crate::tools::{deadline, terminal, words};
@@ -295,7 +295,6 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     };
     let mut job = Job::new(&*source, description, !args.no_positions, cx);
     let target = job.prepare(&cluster, &address)?;
-    target.ensure_checkpoint_group(copied::GROUP)?;
     let release = source.release_advice(job.cx.consumer).map(|advice| {
         format!(
             "until a run is complete, this copy has offsets at the source, for which retention \

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::failure::Result;
 use super::target::Target;
 use crate::core::copy_records;
+use crate::tools::commands::copied;
 
 /// The subject of the record which says that the others are complete. Release 0.7.0 kept none.
 const COMPLETE: &str = "complete";
@@ -60,12 +61,13 @@ impl Records {
         Ok(())
     }
 
-    /// Creates the checkpoint group of a new copy. The record comes first, so that only release
-    /// 0.7.0 leaves a checkpoint group without it.
+    /// Creates the groups that every copy needs. The record comes first, so that only release 0.7.0
+    /// leaves a checkpoint group without it.
     pub(super) fn begin(&mut self, target: &Target<'_>) -> Result<()> {
         if !self.groups.contains(&self.checkpoint_group) {
             self.mark_complete(target)?;
         }
+        self.add_group(target, copied::GROUP.to_owned())?;
         self.add_group(target, self.checkpoint_group.clone())
     }
 
