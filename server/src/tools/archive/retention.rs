@@ -105,8 +105,8 @@ impl Archive {
         Ok(last.map(|last| last.keep).unwrap_or_default())
     }
 
-    /// The [`BeforeRemovals`] so far. Where runs of 0.7.0 have not recorded them, the manifests show
-    /// which generations have lost messages.
+    /// The [`BeforeRemovals`] so far. Where runs of 0.7.0 have not recorded them, the manifests
+    /// show which generations have lost messages.
     pub(super) fn before_removals(&self) -> Result<BeforeRemovals, ArchiveError> {
         if let Some(recorded) = self.last_intact_head()?.and_then(|it| it.before_removals) {
             return Ok(recorded);

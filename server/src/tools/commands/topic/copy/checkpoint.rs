@@ -33,8 +33,8 @@ impl Cursor {
     }
 }
 
-/// Tells a partition of the source from an earlier one with its id. The name of the checkpoint group
-/// covers the incarnation of partition 0, so a partition of that incarnation has the salt 0.
+/// Tells a partition of the source from an earlier one with its id. The name of the checkpoint
+/// group covers the incarnation of partition 0, so a partition of that incarnation has the salt 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Salt(u64);
 

@@ -87,9 +87,10 @@ impl TargetPosition<'_, '_> {
     pub(super) fn inspect(&mut self, is_at_start: bool) -> Result<(Option<u64>, bool)> {
         let before = self.read_record()?;
         let present = self.read()?.or(is_at_start.then_some(0));
-        let names = |record: Option<Record>| {
-            record.map_or(present.is_none(), |it| it.names(present.unwrap_or(0)))
-        };
+        // A purge moves the groups to the start, and removes their records.
+        let is_unset = present.is_none() || present == Some(0) && self.partition.was_purged();
+        let names =
+            |record: Option<Record>| record.map_or(is_unset, |it| it.names(present.unwrap_or(0)));
         // A second run may have moved it between the two reads.
         Ok((present, names(before) || names(self.read_record()?)))
     }
