@@ -171,6 +171,16 @@ impl Cluster {
     }
 
     fn tunnel(&self, node: &Node, node_path: NodePath) -> Outcome<Box<dyn Stream>> {
+        match self.open_tunnel(node, node_path) {
+            // The token has ended just after its check, as at a rise of the feature level.
+            Err(error) if error.has_status(401) && self.has_password() => {
+                self.open_tunnel(node, node_path)
+            }
+            opened => opened,
+        }
+    }
+
+    fn open_tunnel(&self, node: &Node, node_path: NodePath) -> Outcome<Box<dyn Stream>> {
         let address = match node_path {
             NodePath::Direct(address) => address,
             NodePath::Relayed => self.carrier(),
