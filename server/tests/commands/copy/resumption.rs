@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::refusals::assert_refused;
 use super::scene::{REPLICATED, assert_copied, consumers, send, site_with, skip_offsets};
 use super::sources::{QUICK_RETENTION, expire};
-use crate::commands::site::Site;
+use crate::commands::site::{Site, assert_fails};
 
 /// Returns the checkpoint group of a topic of the stream `s`, and its checkpoint in partition 0.
 fn checkpoint(site: &Site, topic: &str) -> (String, u64) {
@@ -91,4 +91,19 @@ fn a_partition_that_was_created_again_is_noticed_behind_an_emptied_target() {
     send(&site, "t", 1, 100..250, 1);
     let command = site.command("topic copy s t s u");
     assert_refused(&[&site], command, 3, "created again");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn messages_that_expire_in_a_partition_added_between_two_runs_are_reported() {
+    let site = site_with(QUICK_RETENTION);
+    site.run("topic create s t");
+    site.run("topic copy s t s u");
+    site.run("topic alter s t --partitions 2");
+    send(&site, "t", 1, 0..10, 1);
+    expire(&site, "t", "");
+    send(&site, "t", 1, 10..20, 1);
+    assert_fails(site.output("topic copy s t s u"), 3, "offsets 0 to 9");
+    let result = site.json("topic copy s t s u --accept-missing");
+    assert_eq!([&result["missing_offsets"], &result["messages"]], [10, 10]);
 }

@@ -278,6 +278,7 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
         group: checkpoint_group::name(description.hash()),
         consumer: 0,
         has_begun: false,
+        first_added_partition: None,
         first_incarnation: description
             .partitions
             .first()

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::checkpoint::Salt;
 use super::copied_record::CopiedRecord;
 use super::page::Batch;
+use super::records::Records;
 use super::source::Partition;
 use crate::tools::commands::produce::stop::Stop;
 use crate::tools::progress::Progress;
@@ -38,6 +39,8 @@ pub(super) struct Context<'a> {
     pub(super) consumer: u32,
     /// Whether the target has the checkpoint group.
     pub(super) has_begun: bool,
+    /// See [`Records::first_added_partition`].
+    pub(super) first_added_partition: Option<u32>,
     /// The incarnation of the source's partition 0.
     pub(super) first_incarnation: u64,
     pub(super) follows: bool,
@@ -59,6 +62,11 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     pub(super) fn is_halted(&self) -> bool {
         self.has_failed.load(Relaxed) || self.stop.has_come()
+    }
+
+    pub(super) fn learn(&mut self, records: &Records) {
+        self.has_begun = records.has_begun();
+        self.first_added_partition = records.first_added_partition();
     }
 
     pub(super) fn salt(&self, source: Partition) -> Salt {

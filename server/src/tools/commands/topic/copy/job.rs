@@ -191,7 +191,9 @@ impl<'a> Job<'a> {
             });
         }
         self.assign(found);
-        self.cx.has_begun = target.group_names()?.contains(&self.cx.group);
+        let mut records = Records::new(&self.cx.group);
+        records.refresh(target)?;
+        self.cx.learn(&records);
         self.visit_all(|partition, links, cx| partition.locate(links, cx).map(drop))
     }
 
@@ -222,12 +224,11 @@ impl<'a> Job<'a> {
         };
         let mut records = Records::new(&self.cx.group);
         records.refresh(&target)?;
-        let is_begun = records.groups().contains(&self.cx.group);
-        if !is_begun && (is_new || self.target_description.partitions.is_empty()) {
+        if !records.has_begun() && (is_new || self.target_description.partitions.is_empty()) {
             limits::record_all(&mut records, &target, &self.target_description)?;
         }
-        records.begin(&target)?;
-        self.cx.has_begun = true;
+        records.begin(&target, self.description.partitions.len())?;
+        self.cx.learn(&records);
         // A purge of the target must not leave the source with the offsets of an earlier run.
         let mut identity = self.target_description.clone();
         identity.partitions.clear();

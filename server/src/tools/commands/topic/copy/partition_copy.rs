@@ -131,6 +131,9 @@ impl PartitionCopy {
             salt: cx.salt(self.source),
             earlier: self.cursor,
             has_begun: cx.has_begun,
+            is_added: cx
+                .first_added_partition
+                .is_some_and(|id| self.source.id >= id),
             accepts_missing: cx.accepts_missing,
             source_reports_purges: cx.source_reports_purges,
         };

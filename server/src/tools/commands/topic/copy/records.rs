@@ -10,6 +10,8 @@ use crate::tools::commands::copied;
 
 /// The subject of the record which says that the others are complete. Release 0.7.0 kept none.
 const COMPLETE: &str = "complete";
+/// Begins the subject that has the source's number of partitions when the copy began.
+const PARTITIONS: &str = "partitions-";
 
 pub(super) struct Records {
     checkpoint_group: String,
@@ -61,14 +63,26 @@ impl Records {
         Ok(())
     }
 
-    /// Creates the groups that every copy needs. The record comes first, so that only release 0.7.0
-    /// leaves a checkpoint group without it.
-    pub(super) fn begin(&mut self, target: &Target<'_>) -> Result<()> {
-        if !self.groups.contains(&self.checkpoint_group) {
+    /// Creates the groups that every copy needs. The records come first, so that only release 0.7.0
+    /// leaves a checkpoint group without them.
+    pub(super) fn begin(&mut self, target: &Target<'_>, partitions: usize) -> Result<()> {
+        if !self.has_begun() {
+            self.add(target, &format!("{PARTITIONS}{partitions}"))?;
             self.mark_complete(target)?;
         }
         self.add_group(target, copied::GROUP.to_owned())?;
         self.add_group(target, self.checkpoint_group.clone())
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.groups.contains(&self.checkpoint_group)
+    }
+
+    /// The id of the first partition that the source has gained since the copy began.
+    pub(super) fn first_added_partition(&self) -> Option<u32> {
+        let prefix = self.name(PARTITIONS);
+        let count = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
+        self.groups.iter().filter_map(count).max()
     }
 
     /// Whether each position and limit that the copy has set has a record.

@@ -68,6 +68,8 @@ pub(super) struct Knowledge {
     pub(super) earlier: Option<Cursor>,
     /// Whether the target has the checkpoint group, and so was accepted for this source before.
     pub(super) has_begun: bool,
+    /// Whether the source has gained the partition since then, so that all its messages are due.
+    pub(super) is_added: bool,
     pub(super) accepts_missing: bool,
     pub(super) source_reports_purges: bool,
 }
@@ -204,9 +206,9 @@ impl<M: Messages> Judge<'_, M> {
         } = self.state;
         match checkpoint {
             // A purge may have kept the numbering, so the end does not count the messages since.
-            None if end == last_target(end) || self.known.target.was_purged() => {
-                Ok(Some(source.oldest))
-            }
+            None if self.known.target.was_purged() => Ok(Some(source.oldest)),
+            None if end == last_target(end) && self.known.is_added => Ok(Some(0)),
+            None if end == last_target(end) => Ok(Some(source.oldest)),
             None => Err(self.without_checkpoint()),
             // A crash has taken all messages that the checkpoint accounts for.
             Some(_) if end == 0 => Ok((source.oldest == 0).then_some(0)),

@@ -275,6 +275,7 @@ impl World {
             salt,
             earlier: None,
             has_begun: self.has_group,
+            is_added: false,
             accepts_missing: false,
             source_reports_purges: true,
         };
