@@ -302,7 +302,7 @@ impl Group {
         let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
         if !stays_idle {
             self.settle(cx);
-        } else if is_node_short {
+        } else if is_node_short || self.storage.retention.depends_on_survey() {
             // The deadlines may change, so `next_wake` must compute them again.
             self.wake_state.activity = Activity::Idle;
             self.settle(cx);

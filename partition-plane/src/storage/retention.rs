@@ -211,6 +211,12 @@ impl Retention {
         self.remove_covered(count, reason, part, cx);
     }
 
+    /// Whether a removal depends on a survey, whose answer arrives and ages without a call to the
+    /// partition.
+    pub(crate) fn depends_on_survey(&self) -> bool {
+        self.topic_check.is_open()
+    }
+
     fn retry(&mut self, cx: &Context) {
         self.due = self.due.min(cx.now + RETRY_TICKS);
     }

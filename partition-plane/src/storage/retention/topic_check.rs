@@ -32,6 +32,10 @@ pub(super) struct Allowance {
 pub(super) struct TopicCheck(Option<Box<Question>>);
 
 impl TopicCheck {
+    pub(super) fn is_open(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns what the topic allows of the segments below `below`, or `None` while the survey is
     /// awaited. Only segments that were due before the survey may go, so a consumer group holds
     /// all that becomes due after its first stored offset.
