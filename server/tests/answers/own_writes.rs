@@ -62,6 +62,16 @@ impl Site {
         answer["stored_offset"].as_u64()
     }
 
+    /// A poll is answered before its auto-commit has committed.
+    fn await_stored(&self, node: usize, offset: u64) {
+        let line = format!("GET {TOPIC}/consumer-offsets?partition_id=0");
+        wait_until("the auto-commit", LIMIT, || {
+            let answer = http(&self.cluster, node, &self.token, &line, Value::Null);
+            let is_stored = answer.status == 200 && answer.json()["stored_offset"] == offset;
+            is_stored.then_some(()).ok_or(answer.text())
+        });
+    }
+
     fn poll(&self, node: usize, path: &str) -> Vec<u64> {
         let polled = self.call(node, "GET", path, Value::Null);
         let offset = |message: &Value| message["header"]["offset"].as_u64().unwrap();
@@ -105,7 +115,7 @@ fn a_poll_with_auto_commit_at_any_node_counts_for_all() {
         let node = (round as usize + 1) % 3;
         let polled = site.poll(node, "messages?kind=next&count=5&auto_commit=true");
         assert_eq!(polled, Vec::from_iter(5 * round..5 * round + 5));
-        assert_eq!(site.stored((node + 1) % 3), Some(5 * round + 4));
+        site.await_stored((node + 1) % 3, 5 * round + 4);
     }
 }
 
@@ -120,11 +130,7 @@ fn a_backup_that_cannot_forward_refuses_a_poll_with_auto_commit() {
     let next = "messages?kind=next&count=2&auto_commit=true";
     assert_eq!(site.poll(0, next), [0, 1]);
     site.token = site.cluster.renew_token(1);
-    wait_until("the auto-commit", LIMIT, || {
-        (site.stored(1) == Some(1))
-            .then_some(())
-            .ok_or(String::new())
-    });
+    site.await_stored(1, 1);
     let line = format!("GET {TOPIC}/{next}");
     let refusal = http(&site.cluster, 1, &site.token, &line, Value::Null);
     assert_eq!((refusal.status, refusal.error_id()), (503, Some(58)));

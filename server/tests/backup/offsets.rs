@@ -132,7 +132,7 @@ fn they_survive_restarts_transfers_and_backups_and_go_with_their_group() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn they_survive_the_kill_of_a_single_node_and_go_with_a_purge() {
+fn they_survive_the_kill_of_a_single_node_and_a_purge_leaves_only_the_hold() {
     let mut site = with_groups(1);
     store_external(&mut site, (0, 0), 7);
     assert_eq!(
@@ -145,8 +145,9 @@ fn they_survive_the_kill_of_a_single_node_and_go_with_a_purge() {
     site.start();
     assert_kept(&mut site);
     TOPICS.iter().for_each(|topic| site.purge(topic));
-    wait_for_files_in(&mut site, &[(0, 0), (1, 0)], &[PURGE_START]);
-    wait_for_files_in(&mut site, &[(0, 1), (1, 1)], &[]);
+    // The group goes on holding the messages.
+    wait_for_files_in(&mut site, &[(0, 0), (1, 0)], &[FILES[0], PURGE_START]);
+    wait_for_files_in(&mut site, &[(0, 1), (1, 1)], &[FILES[0]]);
 }
 
 #[test]

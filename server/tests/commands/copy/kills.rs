@@ -239,7 +239,7 @@ fn a_copy_of_eight_partitions_survives_a_kill_at_every_write() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_copy_survives_a_kill_at_every_write_after_both_sides_have_skipped_offsets() {
     // Two targets for each write, of which there are fewer than this.
-    const WRITES_MAX: i64 = 20;
+    const WRITES_MAX: i64 = 36;
     let mut site = site_with(REPLICATED);
     site.run("topic create s t");
     send(&site, "t", 0, 0..4, 1);
