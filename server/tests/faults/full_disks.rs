@@ -192,7 +192,8 @@ fn an_upgrade_on_a_full_disk_leaves_the_reserve_to_the_operator() {
     site.create_topics();
     let more = json!({ "partitions_count": PARTITIONS - 3 });
     site.call("POST", "/streams/0/topics/0/partitions", more);
-    site.send(("persisted", PARTITIONS - 1), 1, 10);
+    // An empty partition has no folder.
+    (0..PARTITIONS).for_each(|number| site.send(("persisted", number), 1, 10));
     site.cluster.wait_all_ready();
     site.cluster.stop_all();
     // As 0.3.0 leaves its folders.

@@ -373,7 +373,7 @@ fn one_node(fired: &mut Fired) {
     fired.expect(&[scrapes(node)], &firing, "");
 
     node.stop_all();
-    node.set(0, "IGGY_TCP_TLS_ENABLED", "");
+    node.set(0, "IGGY_TCP_TLS_ENABLED", "false");
     node.set(0, "IGGY_PARTITION_MIN_FREE_SPACE", "1000000 GB");
     node.start(0);
     node.wait_sum(0, "biplane_needs_operator", |it| it > 0.0);

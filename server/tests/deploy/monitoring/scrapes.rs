@@ -10,6 +10,7 @@ use crate::deploy::deploy;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::ports::HeldPorts;
 use crate::support::web::{self, WebRequest};
+use crate::support::web_tls::{Authority, Certificate};
 
 /// The manual's text between these two.
 fn of_manual(before: &str, after: &str) -> String {
@@ -70,6 +71,13 @@ fn prometheus_scrapes_with_the_configuration_of_the_manual() {
     let (mut node, token) = node_and_token();
     let folder = node.folder().to_owned();
     fs::write(folder.join("biplane.token"), token + "\n").unwrap();
+    let authority = Authority::new(&folder);
+    let own = Certificate::issue(&folder, "own", "127.0.0.1", 90, Some(&authority));
+    fs::copy(&authority.cert, folder.join("biplane-ca.pem")).unwrap();
+    node.stop_all();
+    node.renew(0, &own.cert, &own.key);
+    node.use_files(0, &["HTTP_TLS"]);
+    node.start(0);
     let scrape = of_manual("```yaml\n", "```")
         .replace("/etc/prometheus/", "")
         .replace(
