@@ -166,9 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn buffers_may_cross_threads_and_unwinding() {
-        use std::panic::{RefUnwindSafe, UnwindSafe};
-        fn pass<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(value: T) -> T {
+    fn buffers_may_cross_threads() {
+        fn pass<T: Send + Sync + Unpin>(value: T) -> T {
             value
         }
         assert_eq!(pass(pass(ReadBuffer::zeroed(3)).freeze()).len(), 3);

@@ -214,7 +214,8 @@ impl Wal {
         self.is_open
     }
 
-    /// Whether [`Wal::tick`] has something to do.
+    /// Whether the log must keep getting [`Wal::tick`]: it waits for free space, or is still
+    /// bringing its witness up to date after opening.
     #[must_use]
     pub fn needs_tick(&self) -> bool {
         self.space_wait.is_some() || self.witness_is_behind() && !self.halted

@@ -40,25 +40,10 @@ pub enum Witnessing {
     /// It is synced before a record is reported durable, which costs a second sync. A record that
     /// it does not name was never acknowledged.
     Strict,
-    /// It follows within 100 ms and is not synced. Records that it does not name yet are recovered
-    /// as in a log without a witness.
-    ///
-    /// This mode is unsafe for a replica that acknowledges ops. If an acknowledged last record is
-    /// damaged before its row is durable, recovery may cut it as a torn write. The replica then
-    /// nacks that op, and a view change can discard it although it was committed.
-    #[deprecated(note = "it can lose an acknowledged op; use `Strict` or `Paired`")]
-    Trailing,
     /// Like `Strict`, but the rows are submitted right after their records, so that both can share
     /// a sync. Use it for a log above a [`GroupCommit`](crate::GroupCommit), which makes no row
     /// durable without its record.
     Paired,
-}
-
-impl Witnessing {
-    /// Whether every record that was reported durable is named.
-    pub(crate) fn is_strict(self) -> bool {
-        matches!(self, Self::Strict | Self::Paired)
-    }
 }
 
 /// What the witness says of one record.

@@ -154,13 +154,11 @@ fn results(config: &WalConfig, witnessing: Witnessing, witness: Witness) -> Stri
 }
 
 #[test]
-#[allow(deprecated, reason = "logs with a trailing witness must still open")]
 fn every_combination_of_inputs_gets_its_recorded_decision() {
     let mut text = String::new();
     for (config, witnessing) in [
         (metadata_config(), Witnessing::Strict),
         (partition_config(), Witnessing::Paired),
-        (partition_config(), Witnessing::Trailing),
     ] {
         for witness in WITNESS_STATES {
             let kind = format!("{:?} {witnessing:?} {witness:?}", config.form);

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{
-    Disk as _, DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fault, MemoryDisk, Recovered,
-    WalConfig, WalOutput, Witnessing, recover_witnessed,
+    Disk as _, DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fault, MemoryDisk, RecordForm,
+    Recovered, WalConfig, WalOutput, Witnessing, recover_witnessed,
 };
 use biplane_wire::{Checksum, Message, Op, View};
 
@@ -14,22 +14,15 @@ use crate::support::*;
 const LAST: u64 = 5;
 
 /// A kind of log.
-struct Log(WalConfig, Witnessing);
+struct Log(WalConfig);
 
-#[allow(
-    deprecated,
-    reason = "released programs may still use a trailing witness"
-)]
 fn logs() -> [Log; 2] {
-    [
-        Log(metadata_config(), Witnessing::Strict),
-        Log(partition_config(), Witnessing::Trailing),
-    ]
+    [Log(metadata_config()), Log(partition_config())]
 }
 
 impl Log {
     fn read(&self, disk: &dyn DiskView) -> Recovered {
-        recover_witnessed(&self.0, self.1, disk, Op(0)).expect("the log opens")
+        recover_witnessed(&self.0, Witnessing::Strict, disk, Op(0)).expect("the log opens")
     }
 
     fn open(&self, disk: MemoryDisk) -> Rig {
@@ -89,7 +82,8 @@ fn flipped_bit_costs_its_own_op_and_no_other() {
         for at in 0..ends[LAST as usize] {
             let op = ends.partition_point(|end| *end <= at);
             let found = log.read(&log.changed(&rig, &log.0.path, |bytes| bytes[at] ^= 4));
-            let is_stamp = log.1 == Witnessing::Strict && (52..56).contains(&(at - ends[op - 1]));
+            let is_stamp =
+                log.0.form == RecordForm::Bare && (52..56).contains(&(at - ends[op - 1]));
             let wanted = with_damaged(|it| it == op && !is_stamp);
             assert_eq!(summary(&found), wanted, "byte {at}");
             let mut intact = found.entries.iter().filter_map(|it| it.message());
@@ -287,7 +281,7 @@ fn power_cut_leaves_no_damage_and_later_damage_no_promise_unknown() {
 }
 
 #[test]
-fn trailing_witness_names_nothing_that_a_crash_takes() {
+fn witness_of_a_prepare_log_names_nothing_that_a_crash_takes() {
     let [_, log] = logs();
     script(&log, log.open(MemoryDisk::new()), &mut |rig, promised| {
         every_crash(&rig.disk, fates_in_order, &mut |disk, fates| {
@@ -299,8 +293,8 @@ fn trailing_witness_names_nothing_that_a_crash_takes() {
 }
 
 #[test]
-fn strict_witness_costs_one_more_sync_and_a_trailing_one_none() {
-    for (log, wanted) in logs().into_iter().zip([2 * LAST, LAST]) {
+fn strict_witness_costs_one_more_sync() {
+    for log in logs() {
         let mut rig = log.open(MemoryDisk::new());
         rest(&mut rig);
         let mut syncs = 0;
@@ -321,7 +315,7 @@ fn strict_witness_costs_one_more_sync_and_a_trailing_one_none() {
                 }
             }
         }
-        assert_eq!(syncs, wanted);
+        assert_eq!(syncs, 2 * LAST);
     }
 }
 

@@ -38,8 +38,6 @@ mod stale_grants;
 mod state_machine;
 mod status;
 mod storage;
-#[cfg(test)]
-mod tests;
 mod transfer;
 mod waiters;
 
@@ -250,13 +248,6 @@ impl MetadataPlane {
     /// requests. Without this call they get the time of the last tick.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
-    }
-
-    /// Sets the link delays that the host has measured. The host calls this before each tick.
-    #[doc(hidden)]
-    #[deprecated(note = "use `tick`, which overwrites this with `Tick::delays`")]
-    pub fn heed_delays(&mut self, delays: &vsr::Delays) {
-        self.delays = *delays;
     }
 
     /// Whether completions of this disk queue belong to the plane.

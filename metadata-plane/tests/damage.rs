@@ -17,7 +17,7 @@ fn path(name: &str) -> DiskPath {
 
 /// A cluster with `streams` streams. The first checkpoint is at op 192.
 fn filled(count: usize, streams: usize) -> (Cluster, Client) {
-    let mut cluster = Cluster::down(count, Limits::tiny(), Some(BootOptions::default()));
+    let mut cluster = Cluster::down(count, Limits::tiny(), BootOptions::default());
     (0..count).for_each(|node| cluster.start(node));
     let primary = cluster.await_primary();
     let mut client = Client::login(&mut cluster, primary, 7);
@@ -223,10 +223,10 @@ fn single_node_refuses_a_lost_op_until_the_loss_is_accepted() {
     );
     let mut options = BootOptions::default();
     options.force_lead = true;
-    cluster.nodes[0].options = Some(options);
+    cluster.nodes[0].options = options;
     cluster.start(0);
     cluster.settle();
-    cluster.nodes[0].options = Some(BootOptions::default());
+    cluster.nodes[0].options = BootOptions::default();
     cluster.restart(0);
     assert_heals(&mut cluster, 4);
     assert_eq!(fenced(&cluster, 0), 1);

@@ -10,7 +10,7 @@ use crate::support::cluster::Cluster;
 const WAIT: u64 = 100;
 
 fn down(count: usize) -> Cluster {
-    Cluster::down(count, Limits::tiny(), Some(BootOptions::default()))
+    Cluster::down(count, Limits::tiny(), BootOptions::default())
 }
 
 fn begin_login(cluster: &mut Cluster, node: usize) {
@@ -38,10 +38,10 @@ fn assert_forms(cluster: &mut Cluster) {
 /// As an older build left it: node 0 has logged a login before any other node joined.
 fn with_early_login(count: usize) -> Cluster {
     let mut cluster = down(count);
-    let options = cluster.nodes[0].options.take();
+    cluster.nodes[0].options.trusts_empty_disk = true;
     cluster.start(0);
     begin_login(&mut cluster, 0);
-    cluster.nodes[0].options = options;
+    cluster.nodes[0].options.trusts_empty_disk = false;
     cluster.restart(0);
     assert_eq!(cluster.plane(0).replica().op_head(), Op(1));
     cluster
@@ -89,7 +89,7 @@ fn an_early_login_is_kept_and_the_cluster_forms_once_all_nodes_answer() {
 #[test]
 fn a_first_boot_is_not_resumed_beside_a_node_that_has_had_partitions() {
     let mut cluster = with_early_login(3);
-    cluster.nodes[1].options.as_mut().unwrap().has_run = true;
+    cluster.nodes[1].options.has_run = true;
     (1..3).for_each(|node| cluster.start(node));
     cluster.run(10 * WAIT);
     assert_eq!(cluster.primary(), None);

@@ -15,7 +15,7 @@ const HEARTBEAT: u64 = 40;
 const FIRST_BOOT: u64 = 100;
 
 fn down(count: usize) -> Cluster {
-    Cluster::down(count, Limits::tiny(), Some(BootOptions::default()))
+    Cluster::down(count, Limits::tiny(), BootOptions::default())
 }
 
 fn formed(count: usize) -> Cluster {
@@ -50,9 +50,9 @@ fn streams(cluster: &Cluster, node: usize) -> usize {
 fn force_lead(cluster: &mut Cluster, node: usize) {
     let mut options = BootOptions::default();
     options.force_lead = true;
-    cluster.nodes[node].options = Some(options);
+    cluster.nodes[node].options = options;
     cluster.restart(node);
-    cluster.nodes[node].options = Some(BootOptions::default());
+    cluster.nodes[node].options = BootOptions::default();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn majority_forms_a_cluster_after_a_wait_and_a_lone_node_never() {
 fn setting_makes_a_first_boot_wait_for_all_nodes() {
     let mut options = BootOptions::default();
     options.first_boot_waits_for_all = true;
-    let mut cluster = Cluster::down(3, Limits::tiny(), Some(options));
+    let mut cluster = Cluster::down(3, Limits::tiny(), options);
     (0..2).for_each(|node| cluster.start(node));
     cluster.run(10 * FIRST_BOOT);
     assert_eq!(cluster.primary(), None);
@@ -105,7 +105,8 @@ fn first_boot_beside_older_nodes_needs_no_election() {
     for own in 0..3 {
         let mut cluster = down(3);
         for older in (0..3).filter(|node| *node != own) {
-            (cluster.nodes[older].options, cluster.nodes[older].is_older) = (None, true);
+            cluster.nodes[older].options.trusts_empty_disk = true;
+            cluster.nodes[older].is_older = true;
         }
         (0..3).for_each(|node| cluster.start(node));
         create(&mut cluster, "s", 2);
@@ -399,7 +400,8 @@ fn a_deposed_primary_that_has_not_noticed_is_not_current() {
 #[test]
 fn an_older_primary_is_not_asked_for_every_request() {
     let mut cluster = down(3);
-    (cluster.nodes[0].options, cluster.nodes[0].is_older) = (None, true);
+    cluster.nodes[0].options.trusts_empty_disk = true;
+    cluster.nodes[0].is_older = true;
     (0..3).for_each(|node| cluster.start(node));
     create(&mut cluster, "s", 1);
     await_ready(&mut cluster);

@@ -13,10 +13,10 @@ use crate::support::bodies::{cat, create_topic, name, option, text_option};
 use crate::support::cluster::{Client, Cluster};
 use crate::support::fresh;
 
-fn options(replicated_by_default: bool) -> Option<BootOptions> {
+fn options(replicated_by_default: bool) -> BootOptions {
     let mut options = BootOptions::default();
     options.replicated_by_default = replicated_by_default;
-    Some(options)
+    options
 }
 
 /// Starts one node, and creates a topic for each block of options.

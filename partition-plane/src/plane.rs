@@ -14,7 +14,6 @@ mod health;
 mod calls;
 pub(crate) mod conditions;
 mod coordinator;
-mod deprecated_api;
 mod export;
 pub(crate) mod handovers;
 mod load;
@@ -63,8 +62,7 @@ use self::sweep::Sweep;
 use self::transfer_serving::HashScan;
 use self::watches::Watches;
 use crate::config::limits::Limits;
-use crate::config::options::RecoveryOptions;
-use crate::config::spec::{Config, GroupSpec, NodeIdentity};
+use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::poll_reply::PollReply;
 use crate::format::status;
 use crate::group::Group;
@@ -148,11 +146,11 @@ pub struct PartitionPlane {
 }
 
 impl PartitionPlane {
-    /// Returns a plane without groups. The rules that `start` adds, such as barriers, offset jumps
-    /// and the disk rule, are still off.
-    fn with_safety_rules_off(config: Config, options: RecoveryOptions) -> Self {
+    /// Returns a plane without groups.
+    fn new(cx: Context) -> Self {
         Self {
-            cx: Context::new(config, options),
+            coordinator: Some(Coordinator::new(&cx)),
+            cx,
             slots: BTreeMap::new(),
             queue_owners: BTreeMap::new(),
             open_disk_requests: BTreeMap::new(),
@@ -180,7 +178,6 @@ impl PartitionPlane {
             scrub: Scrub::default(),
             watches: Watches::default(),
             read_barriers: ReadBarriers::default(),
-            coordinator: None,
         }
     }
 
@@ -211,8 +208,6 @@ impl PartitionPlane {
         let of = |token, kind| Request { token, kind, terms };
         self.load.record(&input);
         self.with_outputs(out, |plane| match input {
-            // Unlike `tick`, this input carries no `Conditions`.
-            Input::Tick { wall_micros } => plane.tick_without_conditions(wall_micros),
             Input::Frame { from, frame } => {
                 if let Some(coordinator) = &mut plane.coordinator {
                     coordinator.on_frame(from, &frame, &mut plane.cx);
@@ -221,7 +216,6 @@ impl PartitionPlane {
             }
             Input::Disk(done) => plane.on_disk(done),
             Input::Peer { replica, connected } => plane.on_link_change(replica, connected),
-            Input::OpenGroup { spec, recovered } => plane.open(spec, *recovered),
             Input::CloseGroup { group } => plane.close(group, None),
             Input::UpdateGroup(spec) => plane.update_spec(spec),
             Input::Submit {

@@ -169,7 +169,6 @@ impl Repair {
                 requester.on_range_evicted(&view, need, it, budget, &mut out)
             }
             RepairStep::Done(it) => {
-                // The requester ignores the deprecated argument for which `NoHistory` stands.
                 requester.on_done(&view, need, it, &NoHistory, budget, &mut out)
             }
         }
@@ -191,9 +190,6 @@ impl Repair {
             RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
             // Repair cannot complete the log, so the requester asks for a state transfer.
             RepairOutput::ArmTransfer { from } => return Some(Escalation::Transfer(from)),
-            // This deprecated output would skip the ops that no peer has.
-            #[allow(deprecated)]
-            RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
             RepairOutput::Opened {
                 peer,
                 from,

@@ -32,7 +32,7 @@
 struct Readme;
 
 mod budget;
-mod connect;
+mod ignored_arguments;
 mod limits;
 mod peers;
 mod requester;
@@ -41,8 +41,7 @@ mod verify;
 mod view;
 
 pub use budget::Budget;
-#[allow(deprecated)]
-pub use connect::{Connect, ConnectFacts, HeldOp, History, NoHistory, WindowFacts, connect};
+pub use ignored_arguments::{HeldOp, NoHistory};
 pub use limits::{
     CHUNK_MAX_DEFAULT, CHUNK_MAX_LIMIT, GAP_DEBOUNCE_MILLIS_MIN, INTERVAL_MILLIS_DEFAULT,
     RepairLimits, SESSIONS_ARMED_PER_TICK_MAX_DEFAULT, SESSIONS_LIVE_MAX_DEFAULT,

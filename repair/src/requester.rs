@@ -21,7 +21,7 @@ use biplane_wire::{
 pub use self::report::{Ingested, Progress, RepairIgnored, RepairOutput, SessionOutcome, trouble};
 use self::session::Session;
 use crate::budget::Budget;
-use crate::connect::{HeldOp, History};
+use crate::ignored_arguments::{HeldOp, NoHistory};
 use crate::limits::RepairLimits;
 use crate::peers;
 use crate::view::{GroupStatus, GroupView, NeedKind, PlaneKind, RepairNeed, TransferState};
@@ -249,7 +249,7 @@ impl Requester {
         group: &GroupView,
         need: Option<&RepairNeed>,
         reply: &RepairRangeReplyHeader,
-        _history: &impl History,
+        _history: &NoHistory,
         budget: &mut Budget,
         out: &mut Vec<RepairOutput>,
     ) {

@@ -5,7 +5,6 @@ mod ingest;
 mod lossy_link;
 mod new_group;
 mod partition;
-mod released;
 mod serving;
 mod sessions;
 mod support;

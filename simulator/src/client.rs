@@ -110,12 +110,6 @@ impl Client {
         }
     }
 
-    /// The group the pending call is for.
-    #[must_use]
-    pub fn pending_group(&self) -> Option<GroupId> {
-        self.pending.as_ref()?.call.group()
-    }
-
     /// Whether the pending call is sent twice at once, as some sends are.
     pub(crate) fn sends_twice(&mut self) -> bool {
         let is_send = |it: &Pending| {

@@ -7,32 +7,12 @@
 
 use biplane_wire::{GroupId, Op};
 
-use crate::disk::{SECTOR, is_journal};
-
-/// Sectors per stripe: longer than most records, so that few records span two stripes.
-const STRIPE: u64 = 16 * SECTOR;
+use crate::disk::is_journal;
 
 /// Whether a file is a log, for which the disk keeps the bytes that writes replace.
 #[must_use]
 pub fn may_rot(path: &str) -> bool {
     is_journal(path)
-}
-
-/// Whether this node may lose the sector at `position` of a file.
-#[must_use]
-#[doc(hidden)]
-#[deprecated(note = "damage is dealt out by records, whose positions differ between nodes")]
-pub fn owns(seed: u64, replicas: u8, node: u8, path: &str, position: u64) -> bool {
-    if replicas < 3 || !may_rot(path) {
-        return false;
-    }
-    // The first and last sector of a stripe stay good on every node: a record that spans two
-    // stripes would otherwise be exposed on two nodes.
-    let within = position % STRIPE;
-    let inner = (4 * SECTOR..STRIPE - 4 * SECTOR).contains(&within);
-    let mut bytes = seed.to_le_bytes().to_vec();
-    bytes.extend_from_slice(&(position / STRIPE).to_le_bytes());
-    inner && biplane_wire::xxh3(&bytes) % u64::from(replicas) == u64::from(node)
 }
 
 /// Whether this node may lose the record of `op` of a group: one node may, for each op.
@@ -66,28 +46,5 @@ mod tests {
             let owns = |node: &u8| owns_group(op, 3, *node, GroupId::METADATA);
             assert_eq!((0..3).filter(owns).count(), 1);
         }
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "released programs call these")]
-    fn deprecated_wrappers_keep_their_effects() {
-        let mut oracles = crate::oracle::Oracles::default();
-        let before = format!("{oracles:?}");
-        oracles.messages.lone_restart();
-        oracles.truncation.wipe(0);
-        assert_eq!(format!("{oracles:?}"), before);
-        assert!(!oracles.is_exposed(GroupId::METADATA, 0) && oracles.exposed.is_empty());
-
-        // Some sectors may be corrupted, and none on two nodes.
-        let mut allowed = 0;
-        for position in (0..1_000_000).step_by(512) {
-            let owners = (0..3).filter(|&node| owns(1, 3, node, "metadata/journal.wal", position));
-            let owners = owners.count();
-            assert!(owners <= 1);
-            allowed += owners;
-        }
-        assert!(allowed > 100);
-        assert!(!owns(1, 3, 0, "metadata/superblock.a", 4096));
-        assert!((0..2).all(|node| !owns(1, 2, node, "metadata/journal.wal", 3000)));
     }
 }

@@ -188,22 +188,11 @@ pub struct Oracles {
     pub bounds: Bounds,
     /// A crash leaves what was promised.
     pub files: Files,
-    /// Always empty.
-    #[deprecated(note = "losses are judged op by op")]
-    pub exposed: BTreeSet<GroupKey>,
     /// Comparisons made at the end.
     pub converged: u64,
 }
 
 impl Oracles {
-    /// Always false: no group is exempt from an oracle.
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "losses are judged op by op")]
-    pub fn is_exposed(&self, _group: GroupId, _incarnation: u64) -> bool {
-        false
-    }
-
     /// How many comparisons each oracle made.
     #[must_use]
     pub fn comparisons(&self) -> BTreeMap<&'static str, u64> {

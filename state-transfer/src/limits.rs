@@ -139,9 +139,6 @@ pub struct ProvideLimits {
     /// Bytes asked of storage at once for chunks, at least one of them. Twice as much is kept
     /// ready for each offer that is pulled.
     pub block_bytes: u32,
-    /// Has no effect.
-    #[deprecated(note = "the owner's scheduler shares the link")]
-    pub busy_tick_bytes: u64,
 }
 
 impl ProvideLimits {
@@ -167,8 +164,6 @@ impl ProvideLimits {
             read_bytes: READ_BYTES_DEFAULT,
             hash_reads: HASH_READS_DEFAULT,
             block_bytes: BLOCK_BYTES_DEFAULT,
-            #[allow(deprecated)]
-            busy_tick_bytes: 1 << 20,
         }
     }
 
@@ -185,8 +180,6 @@ impl ProvideLimits {
             read_bytes: 64,
             hash_reads: 1,
             block_bytes: 16,
-            #[allow(deprecated)]
-            busy_tick_bytes: 32,
         }
     }
 

@@ -1,7 +1,6 @@
 //! The integration tests of this crate, in one binary.
 
 mod allocations;
-mod bug_numbers;
 mod chaos;
 mod early;
 mod epochs;

@@ -220,9 +220,6 @@ fn crashed_replica_and_stale_member_wait_for_the_third_and_then_report_the_loss(
     assert!(!group.at(1).is_normal() && !group.at(2).is_normal());
     group.run(ABSENT_TICKS / 2);
     let winner = (1..3).find(|at| group.at(*at).is_primary()).unwrap();
-    #[expect(deprecated, reason = "released programs call it")]
-    let is_told_by_wrapper = group.at(winner).leads_after_loss();
-    assert!(!is_told_by_wrapper);
     assert!(group.at(winner).take_election().unwrap().may_have_lost);
 
     group.is_lost = |_, _, _| false;

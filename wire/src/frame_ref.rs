@@ -81,13 +81,4 @@ impl<'a> FrameRef<'a> {
     pub fn decode<H: Header>(&self) -> Result<&'a H, Refusal> {
         decode_header(self.header_bytes())
     }
-
-    /// A copy with a lifetime of its own.
-    #[must_use]
-    pub fn to_message(&self) -> Message {
-        match Message::from_bytes(self.bytes) {
-            Ok(message) => message,
-            Err(_) => unreachable!("the generic check passed"),
-        }
-    }
 }

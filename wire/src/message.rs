@@ -322,12 +322,6 @@ impl Message {
         }
     }
 
-    /// Bytes of memory the storage of this frame takes, for queue accounting.
-    #[must_use]
-    pub fn storage_size(&self) -> usize {
-        self.storage.size()
-    }
-
     #[inline]
     pub(crate) fn prefetch_handle(&self) {
         self.storage.prefetch();

@@ -6,7 +6,6 @@
 //! back to it when the last reference to the frame is dropped.
 
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use zerocopy::IntoBytes;
@@ -46,10 +45,6 @@ impl fmt::Debug for Spare {
 /// Bytes that are no frame, in memory of the same kind: aligned to 16, and shared by cloning.
 #[derive(Clone)]
 pub struct Memory(Storage);
-
-// The recycler is called only to take the memory back.
-impl UnwindSafe for Memory {}
-impl RefUnwindSafe for Memory {}
 
 impl Memory {
     /// At least `size` zero bytes.

@@ -7,7 +7,7 @@
 //! | intact | missing or damaged | kept, and a row is added |
 //! | intact | marks its op as damaged | kept; in [`RecordForm::Bare`] its view is unknown |
 //! | invalid or missing | has its row | exactly this op is damaged |
-//! | invalid | ends before it | cut as never acknowledged; but see [`Witnessing::Trailing`] |
+//! | invalid | ends before it | cut as never acknowledged |
 //! | invalid | missing or damaged | as without a witness |
 //!
 //! A witness that contradicts an intact record is outdated, and is ignored: an older release, which
@@ -92,11 +92,11 @@ pub fn recover_witnessed(
         .as_deref()
         .map(|rows| WitnessedRecords::of(rows, &found));
     let witnessed = witnessed.filter(|witnessed| !witnessed.is_outdated(&found));
-    let is_strict = witnessing.is_strict() && witnessed.is_some();
+    let has_witness = witnessed.is_some();
     let witnessed = witnessed.unwrap_or_default();
     let mut found = witnessed.split(found, config.form);
     witnessed.reject_misdirected(&mut found);
-    let kept_len = witnessed.cut_tail(is_strict, &mut scanner, &mut found, file_len);
+    let kept_len = witnessed.cut_tail(has_witness, &mut scanner, &mut found, file_len);
     let kept_len = kept_len.map_err(failed)?;
     let quarantined = quarantine_copies(config, &mut scanner, &found, kept_len..file_len)?;
     let mut is_damaged = found.iter().any(|each| intact(each).is_none());
@@ -232,12 +232,12 @@ impl WitnessedRecords {
     /// Removes the torn tail from `found`. Returns the length of the file without it.
     fn cut_tail(
         &self,
-        is_strict: bool,
+        has_witness: bool,
         scanner: &mut Scanner<'_>,
         found: &mut Vec<ScannedRange>,
         file_len: u64,
     ) -> Result<u64, ScanError> {
-        let rule = match (self.rows_lost, is_strict) {
+        let rule = match (self.rows_lost, has_witness) {
             (1.., _) => TailRule::KeepAll,
             (0, true) => TailRule::CutFromFirstInvalid,
             (0, false) => TailRule::CutWithEvidence,

@@ -13,12 +13,8 @@ use crate::recovery::WitnessUpdate;
 use crate::wal_config::WalConfig;
 use crate::witness::{OFFSET_UNKNOWN, ROW_BYTES, Row, Witnessing, encode, path_of};
 
-/// Ticks for which a trailing witness collects rows before it writes them.
-const TRAIL_TICKS: u32 = 10;
-
 #[derive(Clone, Debug)]
 pub(super) struct Witness {
-    is_strict: bool,
     is_paired: bool,
     path: DiskPath,
     scope: LogScope,
@@ -29,8 +25,6 @@ pub(super) struct Witness {
     exists: bool,
     /// The last process may have ended between its write and its sync.
     is_unsynced: bool,
-    /// Ticks since the oldest row that is not written.
-    waited: u32,
 }
 
 impl Witness {
@@ -38,37 +32,23 @@ impl Witness {
         let is_kept = match update.witnessing {
             // The last process may have ended at a failed sync, which a second one does not undo.
             Witnessing::Strict => false,
-            #[allow(deprecated, reason = "released programs may still use it")]
-            Witnessing::Trailing => true,
             // Its rows are in the redo files too, and a node starts thousands of such logs.
             Witnessing::Paired => update.exists,
         };
         Self {
-            is_strict: update.witnessing.is_strict(),
             is_paired: update.witnessing == Witnessing::Paired,
             path: path_of(&config.path),
             scope: config.scope,
             rows: update.rows.clone(),
             written: (update.is_current && is_kept).then_some(update.rows.len()),
             exists: update.exists,
-            is_unsynced: update.witnessing.is_strict(),
-            waited: 0,
+            is_unsynced: true,
         }
     }
 
     /// Whether the file lacks rows, or may lose some.
     pub(super) fn is_behind(&self) -> bool {
         self.written != Some(self.rows.len()) || self.is_unsynced
-    }
-
-    /// Advances time by one tick. Returns whether the collected rows are due.
-    pub(super) fn tick(&mut self) -> bool {
-        self.waited = if self.is_behind() && !self.is_strict {
-            self.waited.saturating_add(1)
-        } else {
-            0
-        };
-        self.waited >= TRAIL_TICKS
     }
 
     /// What has to be durable before `work` begins.
@@ -98,12 +78,10 @@ impl Witness {
     /// What has to be durable after `work`, before it counts as done.
     pub(super) fn after(&self, work: &InFlight) -> Option<DiskOp> {
         match work {
-            InFlight::Append { written, .. } if self.is_strict => {
+            InFlight::Append { written, .. } => {
                 Some(self.append(self.rows.len(), rows_of(written)))
             }
-            InFlight::Rewrite { written, .. } if self.follows_rewrite(written) => {
-                Some(self.replace(rows_of(written)))
-            }
+            InFlight::Rewrite { written, .. } => Some(self.replace(rows_of(written))),
             _ => None,
         }
     }
@@ -130,7 +108,7 @@ impl Witness {
         let is_written = match work {
             InFlight::Append { written, .. } => {
                 self.rows.extend(rows_of(written));
-                self.is_strict
+                true
             }
             InFlight::Cut { len, .. } => {
                 let kept = self.kept(*len);
@@ -139,8 +117,7 @@ impl Witness {
             }
             InFlight::Rewrite { written, .. } => {
                 self.rows = rows_of(written).collect();
-                self.written = Some(0);
-                self.follows_rewrite(written)
+                true
             }
             InFlight::Witness => true,
             InFlight::CreateDirs
@@ -151,14 +128,8 @@ impl Witness {
         if is_written {
             self.written = Some(self.rows.len());
             self.exists = true;
-            self.waited = 0;
             self.is_unsynced = false;
         }
-    }
-
-    /// A trailing witness is created with its first row, which spares a new partition two syncs.
-    fn follows_rewrite(&self, written: &[(u64, Stored)]) -> bool {
-        self.is_strict || self.exists || !written.is_empty()
     }
 
     /// Rows that stay when the log file is cut to `len` bytes.
@@ -175,7 +146,7 @@ impl Witness {
             path: self.path.clone(),
             offset: (first * ROW_BYTES) as u64,
             data: encode(self.scope, first, rows),
-            sync: self.is_strict,
+            sync: true,
         }
     }
 

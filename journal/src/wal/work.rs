@@ -73,11 +73,7 @@ impl Job {
             (_, Some(torn)) => Self::Cut { len: torn.offset },
             (_, None) => Self::Witness,
         });
-        let is_strict = layout
-            .witness_update
-            .as_ref()
-            .is_some_and(|it| it.witnessing.is_strict());
-        jobs.extend(is_strict.then_some(Self::Witness));
+        jobs.extend(layout.witness_update.is_some().then_some(Self::Witness));
         jobs.push_back(Self::Opened);
         jobs
     }
@@ -399,14 +395,9 @@ impl Wal {
         self.space_wait = Some(SpaceWait { error, pause });
     }
 
-    /// Advances time by one tick of 10 ms, to retry a request that found the disk full, and to let
-    /// a trailing witness catch up. See [`Wal::needs_tick`].
+    /// Advances time by one tick of 10 ms, to retry a request that found the disk full. See
+    /// [`Wal::needs_tick`].
     pub fn tick(&mut self, out: &mut Vec<WalOutput>) {
-        let is_due = !self.halted && self.witness.as_mut().is_some_and(Witness::tick);
-        if is_due && !self.jobs.iter().any(|job| matches!(job, Job::Witness)) {
-            self.jobs.push_back(Job::Witness);
-            self.pump(out);
-        }
         let Some(waiting) = self.space_wait.as_mut().filter(|waiting| waiting.pause > 0) else {
             return;
         };

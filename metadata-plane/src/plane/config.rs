@@ -186,6 +186,10 @@ pub struct BootOptions {
     /// Whether a topic that this replica creates as primary is `replicated` unless it asks for
     /// `persisted`. A crash of a majority may then lose acknowledged messages.
     pub replicated_by_default: bool,
+    /// Whether a replica with an empty disk starts in view 0 without asking its peers, as a node of
+    /// Apache Iggy does. Tests use it to model such a node. If the disk was in fact lost, this can
+    /// lose acknowledged ops.
+    pub trusts_empty_disk: bool,
 }
 
 impl BootOptions {

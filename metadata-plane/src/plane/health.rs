@@ -54,13 +54,6 @@ impl MetadataPlane {
         self.is_silent || self.liveness.is_cut_off(&self.replica, self.ticks)
     }
 
-    /// Makes the node count as cut off, because the host knows that it cannot commit.
-    #[doc(hidden)]
-    #[deprecated(note = "use `tick`, which overwrites this with `Tick::is_silent`")]
-    pub fn set_silent(&mut self, is_silent: bool) {
-        self.is_silent = is_silent;
-    }
-
     /// Makes the closed link to `peer` count as lost at once, because reconnecting would not help.
     pub fn give_up_link(&mut self, peer: biplane_wire::ReplicaId) {
         self.liveness.mark_lost_now(peer, self.ticks);

@@ -92,8 +92,7 @@ impl MetadataPlane {
         start: Start,
         disk: &dyn DiskView,
     ) -> Result<(Self, Vec<Output>), OpenError> {
-        let (mut plane, mut out) =
-            Self::boot(config, Some(start.options), disk, start.wall_micros)?;
+        let (mut plane, mut out) = Self::boot(config, start.options, disk, start.wall_micros)?;
         if start.vets_peers {
             // No peer is approved yet. `true` lets the replica act on its peers' answers once
             // enough of them count.

@@ -80,8 +80,6 @@ impl MetadataPlane {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
-                #[allow(deprecated)]
-                RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
                 // The repair from this peer has ended.
                 RepairOutput::Closed { peer, outcome } => {
                     self.last_catch_up_error = biplane_repair::trouble(peer, outcome);

@@ -35,56 +35,20 @@ use crate::sessions;
 use crate::state::MetadataState;
 
 impl MetadataPlane {
-    /// Like [`MetadataPlane::start`], for a caller that knows that an empty disk belongs to a
-    /// replica that never ran. The replica starts in view 0 without asking its peers. If the disk
-    /// was in fact lost, this can lose acknowledged operations.
-    ///
-    /// # Errors
-    ///
-    /// [`OpenError`]: the node must not start.
-    #[doc(hidden)]
-    #[deprecated(note = "use `start`: this leaves off the recovery after a lost disk")]
-    pub fn open(
-        config: Config,
-        disk: &dyn DiskView,
-        wall_micros: u64,
-    ) -> Result<(Self, Vec<Output>), OpenError> {
-        Self::boot(config, None, disk, wall_micros)
-    }
-
-    /// Like [`MetadataPlane::start`], but without the view floor, which keeps a new partition from
-    /// accepting the frames of a deleted one. With the default options, a majority of empty
-    /// replicas forms a new cluster.
-    ///
-    /// # Errors
-    ///
-    /// [`OpenError`]: the node must not start.
-    #[doc(hidden)]
-    #[deprecated(note = "use `start`: this leaves off `Start::partition_view`")]
-    pub fn open_with(
+    /// Opens the plane from its files.
+    pub(super) fn boot(
         config: Config,
         options: BootOptions,
         disk: &dyn DiskView,
         wall_micros: u64,
     ) -> Result<(Self, Vec<Output>), OpenError> {
-        Self::boot(config, Some(options), disk, wall_micros)
-    }
-
-    /// Opens the plane. Without `options`, an empty disk is taken to mean that the replica never
-    /// ran.
-    pub(super) fn boot(
-        config: Config,
-        options: Option<BootOptions>,
-        disk: &dyn DiskView,
-        wall_micros: u64,
-    ) -> Result<(Self, Vec<Output>), OpenError> {
         config.limits.validate()?;
         let (found, mark) = read(&config, options, disk)?;
-        let first_boot_members = match options {
-            Some(_) => FirstBootMembers::default(),
-            None => FirstBootMembers::complete(config.replica_count),
+        let first_boot_members = if options.trusts_empty_disk {
+            FirstBootMembers::complete(config.replica_count)
+        } else {
+            FirstBootMembers::default()
         };
-        let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
             // Other files show that this node has run before, so the cluster is not new.
             _ if options.has_run => FirstBoot::Never,
@@ -273,7 +237,7 @@ impl MetadataPlane {
 /// and the quarantine of damaged files.
 fn read(
     config: &Config,
-    options: Option<BootOptions>,
+    options: BootOptions,
     disk: &dyn DiskView,
 ) -> Result<(FolderContents, RecoveryMark), OpenError> {
     let identity = Identity {
@@ -298,7 +262,7 @@ fn read(
         if let Some(refusal) = found.refusal.take() {
             return Err(refusal);
         }
-        if options.is_some_and(|options| options.force_lead) {
+        if options.force_lead {
             steps = found.drop_damaged_ops(disk, &suffix)?;
         }
         RecoveryMark::without_peers(disk, steps.clone())?
@@ -308,7 +272,7 @@ fn read(
             steps.push(DiskOp::Rename { from, to });
         }
         let has_lost_data = found.is_empty() || !found.files.log.existed;
-        let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
+        let is_trusted = options.trusts_empty_disk || biplane_vsr::mutated!(EmptyNodeLeads);
         let loss = if has_lost_data && !is_trusted {
             MetadataLoss::AcknowledgedOps
         } else {

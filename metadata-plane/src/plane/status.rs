@@ -80,14 +80,6 @@ impl MetadataPlane {
         self.state_machine.client_table.get(client)
     }
 
-    /// Makes this primary refuse a login that would evict a session. The host watches
-    /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice.
-    #[doc(hidden)]
-    #[deprecated(note = "use `Start::keeps_sessions`")]
-    pub fn keep_sessions(&mut self) {
-        self.state_machine.logins_refused.get_or_insert(0);
-    }
-
     /// How many logins have found the table of sessions full.
     pub fn logins_refused(&self) -> u64 {
         self.state_machine.logins_refused.unwrap_or(0)

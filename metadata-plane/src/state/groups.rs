@@ -129,11 +129,6 @@ impl Group {
         self.members.get(&key).map(|member| (key, member))
     }
 
-    /// Whether some member owns `partition`.
-    pub fn is_owned(&self, partition: u32) -> bool {
-        self.members.values().any(|member| member.owns(partition))
-    }
-
     /// Adds a member that owns nothing yet. Returns false if the client is already a member.
     pub(crate) fn add_member(&mut self, client: ClientId) -> bool {
         if self.keys.contains_key(&client) {

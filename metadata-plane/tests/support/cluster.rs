@@ -48,9 +48,9 @@ pub struct Node {
     pub confirmed: u64,
     /// Whether frames to and from it are lost.
     pub is_cut_off: bool,
-    /// What it is opened with; without any an empty disk is trusted.
-    pub options: Option<BootOptions>,
-    /// It does not know peer queries, and takes them for requests of a transfer.
+    /// What it is opened with.
+    pub options: BootOptions,
+    /// Like Apache Iggy, it takes peer queries for requests of a transfer.
     pub is_older: bool,
     /// Frames to it are lost.
     pub is_deaf: bool,
@@ -88,7 +88,9 @@ impl Cluster {
 
     /// A cluster of fresh nodes with these limits.
     pub fn with_limits(count: usize, limits: Limits) -> Self {
-        let mut cluster = Self::down(count, limits, None);
+        let mut options = BootOptions::default();
+        options.trusts_empty_disk = true;
+        let mut cluster = Self::down(count, limits, options);
         for index in 0..count {
             cluster.start(index);
         }
@@ -96,7 +98,7 @@ impl Cluster {
     }
 
     /// A cluster of nodes that have not been started.
-    pub fn down(count: usize, limits: Limits, options: Option<BootOptions>) -> Self {
+    pub fn down(count: usize, limits: Limits, options: BootOptions) -> Self {
         let node = || Node {
             plane: None,
             disk: MemoryDisk::new(),
@@ -148,15 +150,9 @@ impl Cluster {
         self.nodes[index].boots += 1;
         let config = self.config(index);
         let Node { disk, options, .. } = &self.nodes[index];
-        let opened = match options {
-            Some(options) => {
-                let mut start = Start::new(self.wall, View(0));
-                start.options = *options;
-                MetadataPlane::start(config, start, disk)
-            }
-            #[expect(deprecated, reason = "the released constructor must keep working")]
-            None => MetadataPlane::open(config, disk, self.wall),
-        };
+        let mut start = Start::new(self.wall, View(0));
+        start.options = *options;
+        let opened = MetadataPlane::start(config, start, disk);
         let (plane, outputs) = opened.expect("the node opens");
         plane.check_invariants();
         self.nodes[index].plane = Some(plane);

@@ -2,7 +2,6 @@
 //! crate contains no cryptography.
 
 use std::fmt;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use biplane_journal::ReadBuffer;
@@ -13,7 +12,7 @@ pub const NONCE_BYTES: usize = 12;
 pub const TAG_BYTES: usize = 16;
 
 /// An authenticated cipher with its key. The planes of one node share it.
-pub trait Cipher: Send + Sync + RefUnwindSafe {
+pub trait Cipher: Send + Sync {
     /// Encrypts `text` in place, with a nonce that is never used again. Returns the nonce and the
     /// tag, or `None` on failure.
     fn encrypt(&self, text: &mut [u8]) -> Option<([u8; NONCE_BYTES], [u8; TAG_BYTES])>;

@@ -49,9 +49,6 @@ pub struct Limits {
     pub transfers_pulled_max: usize,
     /// Bytes that are hashed for one state transfer request before the peer has to ask again.
     pub transfer_hash_bytes: u64,
-    /// This field has no effect, because the host divides the bandwidth of a link.
-    #[deprecated(note = "the host's scheduler shares the link")]
-    pub transfer_busy_tick_bytes: u64,
     /// Bytes of an artifact that one frame (a *chunk*) of a state transfer carries.
     pub transfer_chunk_bytes: u32,
     /// Bytes of a segment that a state transfer reads or writes in one disk request.
@@ -129,8 +126,6 @@ impl Default for Limits {
             transfers_served_max: 2,
             transfers_pulled_max: 8,
             transfer_hash_bytes: 16 << 30,
-            #[allow(deprecated)]
-            transfer_busy_tick_bytes: 1 << 20,
             transfer_chunk_bytes: 256 << 10,
             transfer_block_bytes: 1 << 20,
             transfer_hash_reads: 2,

@@ -101,9 +101,9 @@ impl Default for RecoveryOptions {
             force_lead: ForceLead::None,
             accept_damage: ForceLead::None,
             page_cache_id: 0,
-            offset_lease: 0,
-            scrub_bytes_per_second: 0,
-            scrub_interval_ticks: 0,
+            offset_lease: 1 << 16,
+            scrub_bytes_per_second: 8 << 20,
+            scrub_interval_ticks: ticks_from_secs(24 * 3_600),
             has_group_commit: false,
             hold_ticks: 0,
             transfer_memory_bytes: 256 << 20,
@@ -116,19 +116,6 @@ impl Default for RecoveryOptions {
             is_tail_log_damaged: false,
             commit_run_id: None,
             runs_of_kept_commits: BTreeMap::new(),
-        }
-    }
-}
-
-impl RecoveryOptions {
-    /// Returns the options that `PartitionPlane::start` uses: the default, with the offset lease
-    /// and the scrub turned on. `Default` leaves both off, and hosts may rely on that.
-    pub(crate) fn with_all_rules() -> Self {
-        Self {
-            offset_lease: 1 << 16,
-            scrub_bytes_per_second: 8 << 20,
-            scrub_interval_ticks: ticks_from_secs(24 * 3_600),
-            ..Self::default()
         }
     }
 }
@@ -194,10 +181,6 @@ pub struct Loss {
 pub enum LossCause {
     /// This replica was elected although no quorum still had its log, or was forced to lead.
     QuorumRestarted,
-    /// Never reported; an alias of [`LossCause::QuorumRestarted`] that stays in the public API.
-    Standstill,
-    /// Never reported; an alias of [`LossCause::Diverged`] that stays in the public API.
-    LogReplaced,
     /// The group has continued without messages that this replica has stored.
     Diverged,
     /// An operator accepted the loss of the directory.
@@ -231,11 +214,11 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let next = self.next_offset;
         match self.cause {
-            LossCause::QuorumRestarted | LossCause::Standstill => write!(
+            LossCause::QuorumRestarted => write!(
                 f,
                 "a quorum was down at once; acknowledged messages from offset {next} on may be lost"
             ),
-            LossCause::Diverged | LossCause::LogReplaced => write!(
+            LossCause::Diverged => write!(
                 f,
                 "the group has lost messages below offset {next} that are stored here; their \
                  segments move to a .fenced directory"

@@ -26,8 +26,6 @@ pub const INVALID_BATCH_CHECKSUM: u32 = 4039;
 pub const INVALID_OFFSET: u32 = 4100;
 /// The member of a consumer group does not own the partition.
 pub(crate) const NOT_OWNED: u32 = 5009;
-/// A file could not be made durable.
-pub const CANNOT_SYNC: u32 = 10009;
 /// The send may be a retry that the replica can no longer recognise: it may have been created
 /// before the *horizon*, the last time at which the replica forgot a receipt. The host gives the
 /// earliest possible time of creation in [`Terms::created_after`](crate::Terms::created_after). The

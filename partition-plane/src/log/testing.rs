@@ -31,7 +31,12 @@ pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
         view_probe_attempts_max: 3,
         seed: 1,
     };
-    let cx = Context::new(config, RecoveryOptions::default());
+    let options = RecoveryOptions {
+        offset_lease: 0,
+        scrub_bytes_per_second: 0,
+        ..RecoveryOptions::default()
+    };
+    let cx = Context::new(config, options);
     let spec = GroupSpec {
         group: GroupId::partition(1, 2, PARTITION.partition).unwrap(),
         created_revision: 7,

@@ -344,8 +344,6 @@ fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::Provide
             read_bytes: u32::try_from(limits.read_chunk_bytes).unwrap_or(u32::MAX),
             hash_reads: limits.transfer_hash_reads,
             block_bytes: limits.transfer_block_bytes,
-            // The limits for tests fill in only a deprecated field that has no effect.
-            ..transfer::ProvideLimits::tiny()
         },
     }
 }

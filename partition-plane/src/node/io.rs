@@ -11,7 +11,6 @@ use crate::config::spec::GroupSpec;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
-use crate::recovery::Recovered;
 
 /// A poll that the host has resolved: it has turned the names into ids, and checked the permissions
 /// and that a consumer group member owns the partition.
@@ -33,12 +32,6 @@ pub struct PollQuery {
 /// An event that the host passes to the plane.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed. Only a plane from the deprecated constructors takes this input; any other
-    /// plane needs [`PartitionPlane::tick`](crate::PartitionPlane::tick).
-    Tick {
-        /// Wall clock in microseconds since the Unix epoch.
-        wall_micros: u64,
-    },
     /// A peer has sent a frame for a partition group.
     Frame {
         /// The authenticated peer it came from.
@@ -54,14 +47,6 @@ pub enum Input {
         replica: ReplicaId,
         /// Whether frames reach it.
         connected: bool,
-    },
-    /// Opens a partition that metadata lists, or updates the options of a running one. A running
-    /// group of another incarnation is closed and removed first.
-    OpenGroup {
-        /// The partition as metadata describes it.
-        spec: GroupSpec,
-        /// What crash recovery ([`crate::recovery::recover`]) found in its folder.
-        recovered: Box<Recovered>,
     },
     /// Stops a partition that metadata no longer lists, and removes its folder.
     CloseGroup {

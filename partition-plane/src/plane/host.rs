@@ -13,28 +13,27 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
 use crate::group::Group;
 use crate::node::cluster::clock::MajorityClock;
+use crate::node::context::Context;
 use crate::node::disk::backup_throttle::SpaceAtTick;
 use crate::node::io::{Input, Outputs};
 use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
-    /// Returns a plane without logs, with all safety rules enabled. The time is in microseconds
+    /// Returns a plane without logs. The time is in microseconds
     /// since the Unix epoch.
     pub fn start(config: Config, wall_micros: u64) -> Self {
         Self::start_with(config, wall_micros, |_| {})
     }
 
-    /// Like [`Self::start`], but `adjust` may change the options first. It gets the options of
-    /// [`Self::start`], which add an offset lease and a daily scrub to the type's default.
+    /// Like [`Self::start`], but `adjust` may change the options first.
     pub fn start_with(
         config: Config,
         wall_micros: u64,
         adjust: impl FnOnce(&mut RecoveryOptions),
     ) -> Self {
-        let mut options = RecoveryOptions::with_all_rules();
+        let mut options = RecoveryOptions::default();
         adjust(&mut options);
-        let mut plane = Self::with_safety_rules_off(config, options);
-        let cx = &mut plane.cx;
+        let mut cx = Context::new(config, options);
         cx.wall_micros = wall_micros;
         let nodes = cx.identity.replica_count;
         // The plane takes its time from a majority of the nodes' clocks. Until a peer's clock is
@@ -44,8 +43,7 @@ impl PartitionPlane {
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
         }
-        plane.coordinator = Some(Coordinator::new(cx));
-        plane
+        Self::new(cx)
     }
 
     /// Begins a log that this replica has never had: one that was created while this process ran,
@@ -167,21 +165,6 @@ impl PartitionPlane {
             .collect();
         for id in waiting {
             self.call_group(id, Group::on_disk_state_changed);
-        }
-    }
-
-    /// Handles `Input::Tick`. A plane that coordinates still applies its rules, but with topology
-    /// revision 0, so no log exchanges frames with a peer.
-    pub(super) fn tick_without_conditions(&mut self, wall_micros: u64) {
-        let coordination = Coordination::ByPlane {
-            topology_revision: 0,
-        };
-        match self.coordinator {
-            Some(_) => self.tick_with_conditions(&Conditions::new(wall_micros, coordination)),
-            None => {
-                self.survey_own_topics();
-                self.advance_time(wall_micros);
-            }
         }
     }
 

@@ -58,7 +58,7 @@ mod tests {
             (load.sample(now - 1), load.sample(now))
         };
         for _ in 0..2 * BUSY {
-            load.record(&Input::Tick { wall_micros: 1 });
+            load.record(&Input::TopologyConfirmed);
             load.record(&Input::GetOffset {
                 token: 1,
                 group,

@@ -10,8 +10,6 @@
 //!   other plane ◄─ rows written ──── first plane ◄──┘
 //! ```
 
-use std::panic::{RefUnwindSafe, UnwindSafe};
-
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
 
@@ -36,11 +34,6 @@ pub struct Rows {
     /// Messages to or from the writer of the tail log.
     tail: Vec<Relayed>,
 }
-
-// `Rows` is public, so programs built on earlier releases may rely on these traits. The buffers in
-// `tail` lack them, but no method of `Rows` changes a buffer, so a panic leaves none half changed.
-impl UnwindSafe for Rows {}
-impl RefUnwindSafe for Rows {}
 
 impl Rows {
     fn if_any(self) -> Option<Self> {

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskView};
@@ -33,7 +32,7 @@ pub(super) struct Sweep {
     history_id: Option<u64>,
     revision: u64,
     known: BTreeSet<GroupId>,
-    is_own: Arc<dyn Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe>,
+    is_own: Arc<dyn Fn(GroupId) -> bool + Send + Sync>,
 }
 
 /// What a [`Sweep`] has found.
@@ -121,7 +120,7 @@ impl PartitionPlane {
     pub fn sweep(
         &mut self,
         revision: u64,
-        is_own: impl Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe + 'static,
+        is_own: impl Fn(GroupId) -> bool + Send + Sync + 'static,
     ) {
         self.sweep = Some(Sweep {
             history_id: self.cx.folder_owners.history_id,

@@ -84,10 +84,7 @@ impl World {
         topology_revision: u64,
         timers: Timers,
     ) -> Self {
-        let mut options = RecoveryOptions::default();
-        PartitionPlane::start_with(config(0, 1, limits.clone(), 0), WALL, |defaults| {
-            options.clone_from(defaults)
-        });
+        let options = RecoveryOptions::default();
         let nodes = (0..count).map(|_| Node {
             plane: None,
             disk: MemoryDisk::new(),

@@ -20,12 +20,6 @@ pub enum RepairOutput {
         /// From this replica: the primary, or who refused when this replica is the primary.
         from: ReplicaId,
     },
-    /// Never emitted: no op is skipped.
-    #[deprecated(note = "evicted ops always lead to `ArmTransfer`")]
-    RaiseFloor {
-        /// The new applied point; above the present one.
-        to: Op,
-    },
     /// A session was opened. For logs.
     Opened {
         /// With this replica.
@@ -53,8 +47,6 @@ pub enum SessionOutcome {
     Complete,
     /// The range is gone at the peer; a state transfer was armed.
     Evicted,
-    /// Never reported: such a session ends as [`SessionOutcome::Evicted`].
-    FloorRefused,
     /// The connection to the peer is gone.
     PeerLost,
     /// The peer retains nothing this replica could use.
@@ -79,7 +71,6 @@ pub fn trouble(peer: ReplicaId, outcome: SessionOutcome) -> Option<String> {
         | SessionOutcome::StatusChanged
         | SessionOutcome::ViewChanged => return None,
         SessionOutcome::Evicted => "has evicted the missing ops",
-        SessionOutcome::FloorRefused => "has only ops that do not connect to the local segments",
         SessionOutcome::PeerLost => "disconnected during the repair",
         SessionOutcome::Refused => "has none of the missing ops",
         SessionOutcome::Stalled => "stopped answering",

@@ -190,6 +190,8 @@ impl Setup {
         let mut partition_options = partition::RecoveryOptions::default();
         partition_options.sync_delay_ticks = config.safety().sync_delay.ticks().into();
         partition_options.has_group_commit = true;
+        partition_options.offset_lease = 0;
+        partition_options.scrub_bytes_per_second = 0;
         partition_options.compresses = config.added().partition.compress;
         let rebalance = config.consumer_group.rebalancing_timeout.0.as_micros();
         let commit_ticks = u64::from(config.cluster.commit_broadcast_interval.ticks());

@@ -223,8 +223,7 @@ impl BareGroup {
                     Ingest::Ignored(_) => None,
                 };
                 if let Some(how) = ingested {
-                    self.requester
-                        .on_ingested(header.op(), how, HeldOp::Missing);
+                    self.requester.on_ingested(header.op(), how, HeldOp::Other);
                 }
                 self.settle(outputs, out);
             }

@@ -514,22 +514,6 @@ impl Messages {
         partition.told = partition.told.max((partition.generation(), end));
     }
 
-    /// The same, as the body of an answer says it.
-    pub fn told_by(&mut self, key: GroupKey, body: &[u8]) {
-        let Ok(told) = SendConfirmations::decode(body) else {
-            return;
-        };
-        for confirmation in told.0 {
-            let first = confirmation.base_offset;
-            self.told(key, first + 1);
-        }
-    }
-
-    /// Does nothing: a lone replica is judged by what it opens with.
-    #[doc(hidden)]
-    #[deprecated(note = "a restart alone permits no loss")]
-    pub fn lone_restart(&mut self) {}
-
     /// A lone replica has lost what it had not synced.
     pub(crate) fn lone_power_cut(&mut self) {
         self.partitions

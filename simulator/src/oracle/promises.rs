@@ -104,11 +104,6 @@ impl Promises {
         }
     }
 
-    /// The view a crash now would leave a node with, for the group of that superblock.
-    pub fn view_on(&mut self, node: u8, disk: &VirtualDisk, superblock: &DiskPath) -> View {
-        self.reader.views(node, disk, superblock).view
-    }
-
     fn view(
         &mut self,
         look: Look<'_>,

@@ -51,11 +51,6 @@ impl Truncation {
         Ok(())
     }
 
-    /// Does nothing: a node that lost its disk is held to the same rule as any other.
-    #[doc(hidden)]
-    #[deprecated(note = "a wiped node no longer begins anew")]
-    pub fn wipe(&mut self, _node: u8) {}
-
     /// A primary announces its log. The last argument has no effect.
     ///
     /// # Errors

@@ -196,7 +196,7 @@ impl World {
             let group = loss.group;
             self.log(|| format!("n{node} {}: {loss}", show_group(group)));
             self.counters.add("losses reported", 1);
-            let has_diverged = matches!(loss.cause, LossCause::LogReplaced | LossCause::Diverged);
+            let has_diverged = loss.cause == LossCause::Diverged;
             let judged = match self.memory_only(node, group) {
                 None if self.key_on(node, group).is_none() => Ok(()),
                 None if self.explains_file(node, &loss) => Ok(()),

@@ -103,15 +103,6 @@ impl Replica {
             && self.commit_max() >= self.recovered_head
     }
 
-    /// Always returns `false`. [`Replica::take_election`] tells whether an election may have lost
-    /// acknowledged ops.
-    #[doc(hidden)]
-    #[deprecated(note = "use `Replica::take_election`")]
-    #[must_use]
-    pub fn leads_after_loss(&self) -> bool {
-        false
-    }
-
     /// Returns the log.
     #[must_use]
     pub fn log(&self) -> &Log {

@@ -138,14 +138,6 @@ impl Replica {
         })
     }
 
-    /// Returns the largest extent that a peer reported to an amnesic replica.
-    #[must_use]
-    pub fn extent_of_peers(&self) -> u64 {
-        let amnesia = self.role.amnesia();
-        let answers = amnesia.into_iter().flat_map(|it| it.query().answers());
-        answers.filter_map(|it| it.extent).max().unwrap_or(0)
-    }
-
     /// Ends the recovery, after the caller has removed its marker. The replica may vote again. If
     /// its log is in memory and it [may have lost all](Self::may_have_lost_all), it goes on like a
     /// replica that has crashed.

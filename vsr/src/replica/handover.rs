@@ -72,16 +72,6 @@ impl Replica {
         }
     }
 
-    /// Makes a primary that cannot serve start a view change at once, whichever peers are
-    /// connected.
-    pub fn step_down<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
-        if self.leads() && self.halted.is_none() {
-            let mut cx = Context { plane, out };
-            self.enter_view_change(self.view().next(), &mut cx);
-            self.finish_call(&mut cx);
-        }
-    }
-
     /// Prepares for a stop of the node. A primary hands over. A backup waits briefly to learn that
     /// the ops in its log are committed, so that it can still apply them. Neither takes its next
     /// turn as primary.

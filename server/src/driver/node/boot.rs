@@ -521,9 +521,3 @@ fn mesh_config(
 fn random_u64() -> Result<u64, io::Error> {
     getrandom::u64().map_err(io::Error::other)
 }
-
-// Released programs may rely on these traits, which a private field can take away unnoticed.
-const _: () = {
-    const fn promised<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    promised::<Settings>();
-};
