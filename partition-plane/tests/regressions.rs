@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::{DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions};
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{
     Command, Message, ReplicaId, RequestStartViewHeader, StartViewChangeHeader, View,
     decode_replica,
@@ -79,7 +79,7 @@ fn hear(world: &mut World, message: Message) {
 
 #[test]
 fn request_from_a_far_view_waits_for_metadata() {
-    Mutation::FarQuestionHeard.assert_caught_by(|| {
+    Bug::HighViewProbeHandled.assert_caught_by(|| {
         let mut world = unconfirmed();
         world.crash(2, false);
         world.boot(2);
@@ -102,7 +102,7 @@ fn request_from_a_far_view_waits_for_metadata() {
 /// The peer stays 32 views ahead, the least distance that needs three confirmations of metadata.
 #[test]
 fn far_replica_that_climbs_as_fast_is_followed_in_the_end() {
-    Mutation::WaitEndsNear.assert_caught_by(|| {
+    Bug::HighViewWaitEndsEarly.assert_caught_by(|| {
         let mut world = unconfirmed();
         for own in 1..=4 {
             for view in [own, own, own + 32] {
@@ -120,7 +120,7 @@ fn far_replica_that_climbs_as_fast_is_followed_in_the_end() {
 
 #[test]
 fn deposed_primary_takes_back_the_offsets_of_its_dropped_batches() {
-    Mutation::OffsetNotRewound.assert_caught_by(|| {
+    Bug::OffsetNotRewound.assert_caught_by(|| {
         let mut world = cluster();
         send(&mut world, 0..1);
         world.converge(200);
@@ -135,7 +135,7 @@ fn deposed_primary_takes_back_the_offsets_of_its_dropped_batches() {
 
 #[test]
 fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
-    Mutation::EmptyFolderClaimsView.assert_caught_by(|| {
+    Bug::EmptyFolderClaimsView.assert_caught_by(|| {
         let options = TopicOptions {
             durability: DurabilityPolicy::Persisted,
             ..TopicOptions::default()
@@ -169,7 +169,7 @@ fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
 /// Node 2 hears of the purge before the primary, so the log has no marker yet.
 #[test]
 fn backup_purges_where_the_log_says() {
-    Mutation::PurgeAtOnce.assert_caught_by(|| {
+    Bug::PurgeAtOnce.assert_caught_by(|| {
         let mut world = cluster();
         send(&mut world, 0..1);
         world.converge(200);
@@ -188,7 +188,7 @@ fn backup_purges_where_the_log_says() {
 
 #[test]
 fn pending_purge_spares_a_state_from_after_it() {
-    Mutation::PurgeAfterInstall.assert_caught_by(|| {
+    Bug::PurgeAfterInstall.assert_caught_by(|| {
         let mut world = cluster();
         send(&mut world, 0..1);
         world.converge(1000);

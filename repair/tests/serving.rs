@@ -2,7 +2,7 @@
 //! served when.
 
 use biplane_repair::{GroupStatus, ServeIgnored, Served, serve};
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{GroupId, Message, Op, ReplicaId};
 
 use crate::support::{NONCE, Server, golden, golden_message, partition_group, request, summary};
@@ -276,5 +276,5 @@ fn a_partition_does_not_step_over_a_hole() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::ElectUnserved.assert_caught_by(an_elect_is_served_by_whoever_waits_for_a_transfer);
+    Bug::ElectUnserved.assert_caught_by(an_elect_is_served_by_whoever_waits_for_a_transfer);
 }

@@ -5,7 +5,7 @@
 use biplane_repair::{
     GroupStatus, NeedKind, RepairIgnored, RepairOutput, SessionOutcome, TransferState,
 };
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId, View};
 
 use crate::support;
@@ -530,7 +530,7 @@ fn elect_without_a_source_waits() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::LaggardAskedAgain
+    Bug::LaggingPeerAskedAgain
         .assert_caught_by(primary_that_failed_once_is_asked_again_when_it_refuses_the_transfer);
-    Mutation::PeerNeverChanges.assert_caught_by(lost_connection_moves_on_at_the_next_tick);
+    Bug::PeerNeverChanges.assert_caught_by(lost_connection_moves_on_at_the_next_tick);
 }

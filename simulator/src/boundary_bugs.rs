@@ -2,7 +2,7 @@
 //! forged frames and wrong answers.
 
 use biplane_journal::{DiskOp, DiskRequest};
-use biplane_vsr::mutation::Mutation as Core;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{
     Command, CommitHeader, GroupId, Message, Op, PrepareHeader, PrepareOkHeader, ReplicaId,
     ReplyHeader, prepare,
@@ -38,7 +38,7 @@ pub enum Mutation {
     /// A prepare that is sent for repair has another body than the one that was committed.
     RepairedBodyDiffers,
     /// A rule of the consensus core, or of the planes above it, is switched off.
-    Core(Core),
+    Core(Bug),
 }
 
 impl Mutation {

@@ -1,6 +1,6 @@
 //! The deliberate bugs by name, and how a run switches one on.
 
-use biplane_vsr::mutation::{Bug, COMPILED_IN, Mutation as Core};
+use biplane_vsr::mutation::{self, Bug, COMPILED_IN};
 
 use crate::boundary_bugs::Mutation;
 use crate::options::{Options, Profile};
@@ -9,13 +9,13 @@ mod regressions;
 mod table;
 
 pub use regressions::MENDED;
-pub use table::{BUGS, MUTATIONS, NEEDED, SURVIVORS};
+pub use table::{MUTATIONS, NEEDED, SURVIVORS};
 
-/// How a [`Mutation`] or a [`Bug`] is expected to be found.
+/// How a [`Mutation`] is expected to be found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expectation<M = Mutation> {
+pub struct Expectation {
     /// The bug.
-    pub mutation: M,
+    pub mutation: Mutation,
     /// Name on the command line.
     pub name: &'static str,
     /// The numbers of the oracles of which one must report a violation. `panic` stands for a failed
@@ -37,27 +37,17 @@ pub fn expectations() -> impl Iterator<Item = &'static Expectation> {
     MUTATIONS.iter().chain(MENDED)
 }
 
-/// The entry of [`BUGS`] with this name.
-#[must_use]
-pub fn bug_named(name: &str) -> Option<Bug> {
-    Some(BUGS.iter().find(|it| it.name == name)?.mutation)
-}
-
 /// The rule of the cores that a run switches off.
 fn bug_of(options: &Options) -> Option<Bug> {
-    if let Some(Mutation::Core(rule)) = options.mutation {
-        return Some(rule.into());
+    match options.mutation? {
+        Mutation::Core(bug) => Some(bug),
+        _ => None,
     }
-    let mut settings = options.overrides.iter().rev();
-    bug_named(settings.find_map(|it| it.strip_prefix("mutation="))?)
 }
 
 /// Switches on the deliberate bug of a run for this thread, and any other off.
 pub fn switch_on(options: &Options) {
-    match bug_of(options) {
-        Some(bug) => bug.activate(),
-        None => Mutation::switch_cores(None),
-    }
+    mutation::activate(bug_of(options));
 }
 
 /// Refuses a run whose bug this build lacks: it would pass, and prove nothing.
@@ -78,15 +68,7 @@ impl Mutation {
         let survivors = SURVIVORS
             .iter()
             .map(|&(mutation, known, _)| (mutation, known));
-        let mut all = known.chain(survivors).chain(table::RETIRED.iter().copied());
+        let mut all = known.chain(survivors);
         Some(all.find(|(_, known)| *known == name)?.0)
-    }
-
-    /// Switches on, for this thread, the bug that the mutation needs in the cores, or none.
-    pub fn switch_cores(mutation: Option<Self>) {
-        biplane_vsr::mutation::activate(match mutation {
-            Some(Self::Core(rule)) => Some(rule),
-            _ => None,
-        });
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args as _, FromArgMatches as _, arg};
 
 use crate::coverage::Counters;
 use crate::frames::Frames;
-use crate::mutations::{BUGS, Bug, Expectation, bug_named, expectations};
+use crate::mutations::{Expectation, expectations};
 use crate::options::Profile;
 use crate::world::{Outcome, Verdict};
 
@@ -101,18 +101,6 @@ impl Arguments {
     ///
     /// What is wrong with them.
     pub fn parse(words: impl Iterator<Item = String>) -> Result<Self, String> {
-        Ok(Self::parse_with_bugs(words)?.0)
-    }
-
-    /// The same, with the entries of [`BUGS`] that `--mutations` names, which
-    /// [`Arguments::mutations`] cannot hold.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with the arguments.
-    pub fn parse_with_bugs(
-        words: impl Iterator<Item = String>,
-    ) -> Result<(Self, Vec<Expectation<Bug>>), String> {
         let command = Self::augment_args(clap::Command::new("simulate"))
             .mut_args(|it| {
                 if it.get_action().takes_values() {
@@ -148,11 +136,7 @@ impl Arguments {
         } else if position("runs").is_none() && arguments.minutes.is_some() {
             arguments.runs = u64::MAX;
         }
-        let names = matches.get_raw("mutations").and_then(|mut it| it.next());
-        let names = names.unwrap_or_default().to_string_lossy();
-        let is_named = |name| names == "all" || names.split(',').any(|it| it == name);
-        let bugs = BUGS.iter().filter(|it| is_named(it.name));
-        Ok((arguments, bugs.copied().collect()))
+        Ok(arguments)
     }
 }
 
@@ -173,8 +157,7 @@ fn parse_mutations(text: &str) -> Result<Vec<Expectation>, String> {
         return Ok(expectations().copied().collect());
     }
     let find = |name: &str| expectations().find(|it| it.name == name).copied();
-    let names = text.split(',').filter(|name| bug_named(name).is_none());
-    names
+    text.split(',')
         .map(|name| find(name).ok_or(format!("unknown mutation {name}")))
         .collect()
 }

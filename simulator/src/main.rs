@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         say(cli::USAGE.trim_end());
         return ExitCode::SUCCESS;
     }
-    let (arguments, bugs) = match Arguments::parse_with_bugs(std::env::args().skip(1)) {
+    let arguments = match Arguments::parse(std::env::args().skip(1)) {
         Ok(parsed) => parsed,
         Err(text) => {
             eprintln!("{text}\n\n{}", cli::USAGE);
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         read(file, History::parse).map_or_else(own_fault, check_history)
     } else if let Some(known) = &arguments.mutations {
         say(measure::HEAD);
-        find_mutations(known, &arguments).max(find_mutations(&bugs, &arguments))
+        find_mutations(known, &arguments)
     } else {
         sweep(&arguments)
     };
@@ -196,7 +196,7 @@ impl Sweep<'_> {
 }
 
 /// Looks for deliberate bugs; fails when one survives its budget and has no scenario.
-fn find_mutations(known: &[Expectation<impl Sized>], arguments: &Arguments) -> u8 {
+fn find_mutations(known: &[Expectation], arguments: &Arguments) -> u8 {
     let mut code = 0;
     for expected in known {
         match measure::line(expected, arguments.runs, &arguments.settings) {

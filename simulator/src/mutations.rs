@@ -4,14 +4,12 @@
 //! Some break a promise at an interface that the simulator owns (a disk that lies, a frame that is
 //! forged, an answer that comes too early), in the way a bug on the other side of that interface
 //! would. The others switch off one rule of the cores ([`biplane_vsr::mutation`]).
-//! `tests/mutations.rs` demands that each is found within its budget of seeds ([`MUTATIONS`],
-//! [`BUGS`]) or has a scripted scenario in its crate ([`MENDED`], [`SURVIVORS`]).
+//! `tests/mutations.rs` demands that each is found within its budget of seeds ([`MUTATIONS`]) or
+//! has a scripted scenario in its crate ([`MENDED`], [`SURVIVORS`]).
 
 pub mod measure;
 
-pub use biplane_vsr::mutation::{Bug, Mutation as Core};
+pub use biplane_vsr::mutation::Bug;
 
 pub use crate::boundary_bugs::Mutation;
-pub use crate::bugs::{
-    BUGS, Expectation, MENDED, MUTATIONS, NEEDED, SURVIVORS, bug_named, expectations, switch_on,
-};
+pub use crate::bugs::{Expectation, MENDED, MUTATIONS, NEEDED, SURVIVORS, expectations};

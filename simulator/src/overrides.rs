@@ -30,7 +30,6 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
     match key {
         // The run reads these back from `overrides`.
         _ if Variation::default().set(key, value)? => {}
-        "mutation" if crate::bugs::bug_named(value).is_some() => options.mutation = None,
         "replicas" => {
             let count = small()?;
             if !(1..=6).contains(&count) {

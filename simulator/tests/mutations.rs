@@ -7,7 +7,7 @@
 use biplane_simulator::Profile;
 use biplane_simulator::mutations::measure::{objection, search};
 use biplane_simulator::mutations::{
-    BUGS, Core, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS, expectations,
+    Bug, Expectation, MUTATIONS, Mutation, NEEDED, SURVIVORS, expectations,
 };
 
 /// A larger budget is for the long run.
@@ -18,7 +18,7 @@ fn is_all() -> bool {
 }
 
 /// Whether a bug is looked for with every change: its runs are short and few, and any seeds do.
-fn is_quick(expected: &Expectation<impl Sized>) -> bool {
+fn is_quick(expected: &Expectation) -> bool {
     let short = matches!(expected.profile, Profile::Lite | Profile::Net);
     // Those of protocol 0.12 have no scenario, and are mostly found early in their budgets.
     let is_v12 = expected.settings.iter().any(|it| it.starts_with("v12="));
@@ -33,17 +33,7 @@ fn known(name: &str) -> &'static Expectation {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn each_mutation_is_found_by_its_oracle() {
-    assert_found(expectations());
-}
-
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn each_bug_is_found_by_its_oracle() {
-    assert_found(BUGS.iter());
-}
-
-fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>) {
-    let due = table.filter(|it| it.witness.is_none() && (is_all() || is_quick(it)));
+    let due = expectations().filter(|it| it.witness.is_none() && (is_all() || is_quick(it)));
     let mut missed = Vec::new();
     for expected in due {
         let found = search(expected, 1, expected.seeds, &[]).expect("settings that fit");
@@ -79,11 +69,7 @@ fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>
 fn each_oracle_is_needed_by_a_mutation() {
     let mut missed = Vec::new();
     for &(oracle, name) in NEEDED {
-        let is_missed = match BUGS.iter().find(|it| it.name == name) {
-            Some(bug) => no_run_needs(oracle, bug),
-            None => no_run_needs(oracle, known(name)),
-        };
-        if is_missed {
+        if no_run_needs(oracle, known(name)) {
             missed.push(format!("no run with {name} needs {oracle}"));
         }
     }
@@ -91,12 +77,12 @@ fn each_oracle_is_needed_by_a_mutation() {
 }
 
 /// Whether the bug is searched for in this tier, and no run finds it by `oracle` alone.
-fn no_run_needs<M: Copy>(oracle: &str, expected: &Expectation<M>) -> bool {
+fn no_run_needs(oracle: &str, expected: &Expectation) -> bool {
     let by_any = Expectation {
         found_by: &EVERYONE,
         ..*expected
     };
-    let is_found = |wanted: &Expectation<M>, seed, settings: &[String]| {
+    let is_found = |wanted: &Expectation, seed, settings: &[String]| {
         let found = search(wanted, seed, 1, settings).expect("settings that fit");
         found.seeds.is_some()
     };
@@ -114,7 +100,6 @@ const EVERYONE: [&str; 24] = [
 #[test]
 fn the_table_has_each_bug_once_and_enough_of_them() {
     let mut names: Vec<_> = expectations().map(|it| it.name).collect();
-    names.extend(BUGS.iter().map(|it| it.name));
     names.extend(SURVIVORS.iter().map(|it| it.1));
     let count = names.len();
     names.sort_unstable();
@@ -123,15 +108,16 @@ fn the_table_has_each_bug_once_and_enough_of_them() {
     assert!(MUTATIONS.len() >= 27, "{}", MUTATIONS.len());
     for expected in expectations() {
         let found_by = expected.found_by;
+        let is_oracle = |name: &str| (1..=32).any(|number| name == format!("O{number}"));
         assert!(
-            found_by.iter().all(|it| EVERYONE.contains(it)),
+            found_by.iter().all(|it| is_oracle(it) || *it == "panic"),
             "{}",
             expected.name
         );
         assert_eq!(Mutation::from_name(expected.name), Some(expected.mutation));
     }
     assert!(
-        Mutation::from_name("view-before-record") == Some(Mutation::Core(Core::ViewBeforeRecord))
+        Mutation::from_name("view-before-record") == Some(Mutation::Core(Bug::ViewBeforeRecord))
     );
 }
 
@@ -154,32 +140,22 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     // Otherwise the scenarios run without their bugs.
     const { assert!(biplane_vsr::mutation::COMPILED_IN || !cfg!(debug_assertions)) };
     let scenarios = scenarios();
-    let staged = concat!(
-        include_str!("damage/commits.rs"),
-        include_str!("stage/beliefs.rs"),
-        include_str!("stage/groups.rs"),
-        include_str!("stage/tail.rs")
-    );
     let declared = include_str!("../../vsr/src/mutation.rs");
-    let (_, variants) = declared.split_once("\nbugs! {").expect("the list");
+    let (_, variants) = declared.split_once("\npub enum Bug {").expect("the list");
     let (variants, _) = variants.split_once("\n}").expect("its end");
     let lines = variants.lines().map(str::trim);
-    let is_in_use =
-        |(before, it): &(&str, &str)| !before.starts_with("#[deprecated") && !it.starts_with("//");
-    let lines = lines.clone().zip(lines.skip(1)).filter(is_in_use);
-    let names: Vec<_> = lines.filter_map(|(_, it)| it.strip_suffix(',')).collect();
+    let lines = lines.filter(|line| !line.starts_with("//"));
+    let names: Vec<_> = lines.filter_map(|line| line.strip_suffix(',')).collect();
     assert!(names.len() > 54, "{names:?}");
     for name in names {
-        let has_budget = BUGS.iter().any(|it| format!("{:?}", it.mutation) == name)
-            || expectations().any(|it| {
-                it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
-            });
-        let has_scenario = scenarios.contains(&format!("Mutation::{name}.assert_caught_by("))
-            || staged.contains(&format!("assert_caught(Bug::{name},"))
-            || staged.contains(&format!("assert_caught_with(Bug::{name},"));
+        let has_budget = expectations().any(|it| {
+            it.witness.is_none() && format!("{:?}", it.mutation) == format!("Core({name})")
+        });
+        let has_scenario = scenarios.contains(&format!("Bug::{name}.assert_caught_by("))
+            || scenarios.contains(&format!("assert_caught(Bug::{name},"))
+            || scenarios.contains(&format!("assert_caught_with(Bug::{name},"));
         assert!(has_budget || has_scenario, "{name} has neither");
     }
-    assert!(BUGS.iter().all(|it| it.witness.is_none()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! metadata failures, chunks of 16 bytes.
 
 use biplane_state_transfer::{Ended, PullIgnored, Stage};
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{GroupId, Message, ReplicaId, StateChunkHeader, StateTransferTargetHeader};
 
 use crate::support::{
@@ -302,6 +302,6 @@ fn rejected_artifact_is_pulled_again_and_the_other_is_not() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::DigestUnchecked
+    Bug::DigestUnchecked
         .assert_caught_by(wrong_digest_costs_a_metadata_attempt_and_keeps_what_was_right);
 }

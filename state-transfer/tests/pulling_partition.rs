@@ -5,7 +5,7 @@ use biplane_state_transfer::{
     Ended, Gate, PartitionGate, ProvideLimits, Provider, ProviderConfig, PullBudget, PullIgnored,
     Stage, artifact_kind,
 };
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_wire::{ManifestEntry, Message, Op, ReplicaId, StateTransferTargetHeader, View};
 
 use crate::support;
@@ -466,8 +466,8 @@ fn look_takes_no_place_until_it_goes_on() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::AbsentPeerAsked
+    Bug::AbsentPeerAsked
         .assert_caught_by(primary_passes_a_silent_peer_over_for_a_while_when_another_says_later);
-    Mutation::SilentPeerAsked
+    Bug::SilentPeerAsked
         .assert_caught_by(primary_passes_a_silent_peer_over_for_a_while_when_another_says_later);
 }

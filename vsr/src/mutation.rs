@@ -6,36 +6,6 @@
 //! constant `false`. The bugs of all these crates are listed here, so that there is one switch.
 //! Each comment in the list describes the faulty behaviour. Outside consensus, it first names the
 //! affected part of the system.
-//!
-//! The names of the bugs are public, and some use words of their own. Their comments use the
-//! standard ones:
-//!
-//! | In a name | Meaning |
-//! |---|---|
-//! | bare, mints | lacks its messages, assigns offsets |
-//! | cut | truncation |
-//! | denied, denial | nacked, nack |
-//! | doubted, unjudged | unverified |
-//! | far | far higher, of a view |
-//! | fetch target | one partition of a multi-partition poll |
-//! | grant | a permission |
-//! | headless | without the header of its head |
-//! | healed | repaired |
-//! | held | stored durably |
-//! | horizon | the last time that a replica forgot a receipt |
-//! | laggard, latecomer | a backup that is behind, one that joins late |
-//! | latched | never reset |
-//! | leftovers | old entries above the head of an adopted log |
-//! | look | a comparison of the replicas' states |
-//! | name, names | the header or identity of an op; supplies it |
-//! | overtaken | older than the log |
-//! | place | the op at which something happens |
-//! | question | a probe |
-//! | refuted | contradicted |
-//! | row | a client's entry in the deduplication table |
-//! | salvage | recovery from damaged redo files |
-//! | void | no longer valid |
-//! | work | the messages served to a member of a consumer group |
 
 use std::cell::Cell;
 
@@ -53,7 +23,6 @@ pub const COMPILED_IN: bool = cfg!(all(
 ));
 
 /// Whether the named [`Bug`] is switched on.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! mutated {
     ($name:ident) => {
@@ -63,298 +32,220 @@ macro_rules! mutated {
 
 pub(crate) use mutated;
 
-/// Declares [`Bug`] with the variants of all three lists, and [`Mutation`] with those of `closed`,
-/// which never changes. `open` and `later` are the other bugs, before and after those.
-///
-/// Callers may cast a [`Bug`] to its number, so a new one goes to the end of `later`.
-macro_rules! bugs {
-    (
-        open { $($(#[$open_doc:meta])* $open:ident,)* }
-        closed { $($(#[$doc:meta])* $closed:ident,)* }
-        later { $($(#[$later_doc:meta])* $later:ident,)* }
-    ) => {
-        /// A deliberate bug: one rule that is switched off.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
-        pub enum Bug {
-            $($(#[$open_doc])* $open,)*
-            $($(#[$doc])* $closed,)*
-            $($(#[$later_doc])* $later,)*
-        }
-
-        /// A fixed subset of [`Bug`], which callers may match exhaustively.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Mutation {
-            $($(#[$doc])* $closed,)*
-        }
-
-        impl From<Mutation> for Bug {
-            #[allow(deprecated)]
-            fn from(mutation: Mutation) -> Self {
-                match mutation {
-                    $(Mutation::$closed => Self::$closed,)*
-                }
-            }
-        }
-    };
-}
-
-bugs! {
-    open {
-        /// Repair: a record below a damaged one is never served to a peer.
-        DoubtedRecordUnserved,
-        /// Node: only views distinguish a partition's incarnations, and a restart forgets the
-        /// highest view.
-        IncarnationByView,
-        /// Node: a request to delete the oldest segments is resolved to an offset while a purge is
-        /// under way.
-        DeletionPassesPurge,
-        /// Node: a purge is answered before its markers have committed.
-        PurgeAnsweredEarly,
-        /// Node: a peer without a link to this node is assumed to have acknowledged nothing.
-        UnlinkedIsAbsent,
-        /// Partitions: each replica removes segments by its own copy of the topic's options, which
-        /// may be outdated.
-        RetentionUnconfirmed,
-        /// Partitions: a folder that cannot be read counts as damaged.
-        UnavailableIsDamaged,
-        /// Partitions: a group whose folders are missing on all nodes starts empty.
-        MissingStartsEmpty,
-        /// Node: once ready, a node stays ready.
-        ReadinessLatched,
-        /// Node: a replica with an empty disk takes part in the group at once, without a refill.
-        EmptyNodeLeads,
-        /// Node: a session outlives its user, and acts as the next user with that id.
-        SessionOutlivesUser,
-        /// Node: members of consumer groups stay when their node is lost.
-        LostMembersStay,
-        /// Memory budget: bytes that were flushed still count as unflushed.
-        BudgetStaysFull,
-        /// Lease: after a power cut a single node continues at the end of its files, without an
-        /// offset jump.
-        LeaseNotSkipped,
-        /// Recovery from damaged redo files: they are removed before the node is marked as
-        /// recovering.
-        SalvageMarksLast,
-        /// Node: a refilled node keeps the root user that it was started with.
-        RootNotAdopted,
-        /// Node: a group stays with the node that won its election, and is not handed over to the
-        /// metadata primary.
-        GroupsStayApart,
-        /// Node: it takes timestamps from its own clock, even if its peers' clocks disagree.
-        OwnClockWins,
-        /// Protocol 0.12: a send without a receipt is executed, however old it is.
-        HorizonIgnored,
-        /// Protocol 0.12: a client's recent request numbers, kept for deduplication, count as a
-        /// receipt.
-        RowWithoutReceipt,
-        /// Protocol 0.12: the batch of an unknown idempotent producer is executed if its sequence
-        /// number is 0.
-        UnknownProducerAccepted,
-        /// Protocol 0.12: a primary overlooks the producers of the batches that it inherited.
-        InheritedProducerForgotten,
-        /// Protocol 0.12: a backup answers for one partition of a multi-partition poll with
-        /// `TransientNotAccepted`, so the reader keeps asking that backup.
-        FetchTargetKeepsRoute,
-        /// Protocol 0.12: a poll raises the stored offset although it is refused.
-        OffsetRaisedBeforeRefusal,
-        /// Permissions: a permission on a stream or topic remains after that is deleted.
-        GrantsOutliveIds,
-        /// Lease: a view that may have lost messages gives their offsets to new ones.
-        JumpIsOmitted,
-    }
-    closed {
-        /// One acknowledgement too few commits an op.
-        ReplicationQuorumLow,
-        /// One `DoViewChange` too few starts a view.
-        ViewChangeQuorumLow,
-        /// One nack too few discards an op.
-        NackQuorumLow,
-        /// A prepare counts as durable before it is on disk.
-        HeldBeforeSync,
-        /// An unreadable entry is nacked in a `DoViewChange`.
-        DamagedIsDenied,
-        /// An unreadable entry is treated as if it never existed.
-        DamagedIsForgotten,
-        /// A primary-elect raises its log view at the merge, before it has the whole log.
-        LogViewAtMerge,
-        /// A backup records the log view of an adopted log before it has the bodies.
-        LogViewBeforeBodies,
-        /// Messages of a view are sent before the view is on disk.
-        ViewBeforeRecord,
-        /// The longest log wins a merge, not the one of the highest log view.
-        LongestLogWins,
-        /// A restarted replica takes part in view changes at once.
-        RecoveringVotes,
-        /// The parent checksum of a prepare from the primary is not checked.
-        ParentUnchecked,
-        /// A repaired prepare is accepted as verified without a check.
-        RepairUnchecked,
-        /// An entry below the commit point is applied without proof that it is the committed one.
-        SuspectApplied,
-        /// A primary-elect starts its view with the merged headers, without fetching the bodies.
-        ElectWithoutBodies,
-        /// A delayed `StartView` of the current view is adopted again.
-        ViewAdoptedAgain,
-        /// A `StartView` that ends below the commit point is adopted.
-        AdoptsBelowCommit,
-        /// A new primary drops the uncommitted ops.
-        SuffixForgotten,
-        /// Timestamps follow the wall clock alone.
-        TimestampUnordered,
-        /// Unacknowledged prepares are not sent again.
-        NoRetransmission,
-        /// A primary sends no heartbeats.
-        NoHeartbeat,
-        /// A backup does not request the ops that it lacks.
-        GapUnreported,
-        /// Old entries above the head of an adopted log are kept.
-        LeftoversStay,
-        /// A `DoViewChange` marks a prepare as present that is still being written.
-        WritingIsPresent,
-        /// Replacing an entry also truncates the valid entries above it from the disk.
-        CutTakesWhatItKeeps,
-        /// Prepares fetched for a view that did not start count as part of the replica's own log.
-        FetchedIsOwn,
-        /// An entry of the recorded view counts as verified at boot even if a later entry
-        /// contradicts it.
-        RefutedIsCertain,
-        /// A failed superblock write is not tried again.
-        NoPersistRetry,
-        /// Acknowledgements of an older view count.
-        StaleAcknowledgement,
-        /// A header without its body does not count as a nack.
-        NameIsNoDenial,
-        /// A replica in a view change does not probe for a `StartView` that it missed.
-        NoViewProbe,
-        /// A request that was executed before is executed again.
-        DuplicateExecuted,
-        /// Requests of a session that was replaced are executed.
-        EpochIgnored,
-        /// A transferred client table comes without its sessions.
-        TableNotInstalled,
-        /// Repair: a peer that has nothing to send is asked again, and no other peer is.
-        PeerNeverChanges,
-        /// Repair: a peer that says it no longer has a range is not believed.
-        RefusalIgnored,
-        /// State transfer: the digest of the fetched data is not checked.
-        DigestUnchecked,
-        /// State transfer: state that is older than the local state is installed.
-        OlderOfferTaken,
-        /// Partitions: the next offset is not rewound when a suffix of the log is dropped.
-        OffsetNotRewound,
-        /// Partitions: the deduplication window of a producer ends one request too early, so a
-        /// retry of its newest request is executed again.
-        DedupForgetsNewest,
-        /// Partitions: a backup purges as soon as the metadata has the purge, and not at its marker
-        /// in the log.
-        PurgeAtOnce,
-        /// Partitions: readers are told of messages that are not committed.
-        OffsetPublishedEarly,
-        /// After a restart, a `StartView` is adopted although the log has a later prepare of that
-        /// view.
-        OvertakenIsAdopted,
-        /// A `DoViewChange` claims its log view although the sender lacks the header of its head.
-        HeadlessClaimsView,
-        /// The commit point of an adopted log is recorded beside the log view of the older one.
-        LaterCommitRecorded,
-        /// An applied op without a record does not get its identity from the view's log.
-        AppliedUnnamed,
-        /// At boot, the applied op gets its identity from an unverified record.
-        StaleRecordNames,
-        /// Repair: a replica that needs a transfer serves no peer, not even the primary-elect.
-        ElectUnserved,
-        /// Repair: the cursor of received ops waits for an op that the log already has.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        FloorUnjudged,
-        /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
-        LaggardAskedAgain,
-        /// State transfer: disconnected peers are asked too.
-        AbsentPeerAsked,
-        /// State transfer: a peer that does not answer is asked again in every round.
-        SilentPeerAsked,
-        /// Partitions: a primary assigns offsets although its log continues messages that it lacks.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        BarePrimaryMints,
-        /// Partitions: after the primary has compared the replicas' states, a backup does not
-        /// compare them too.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        LookNotFollowed,
-        /// Partitions: a replica that joins after the primary's comparison is not told to compare.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        LatecomerUntold,
-        /// Partitions: the op of a purge is not persisted once it is known.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        PurgePlaceForgotten,
-        /// Partitions: a pending purge deletes transferred state that dates from after the purge.
-        PurgeAfterInstall,
-        /// Partitions: a backup asks again for an empty state that is ahead of the log.
-        #[deprecated(note = "its rule is gone; it changes nothing")]
-        EmptyStateAgain,
-        /// Partitions: a probe with a far higher view, which may come from another incarnation, is
-        /// handled before the metadata is known to be current.
-        FarQuestionHeard,
-        /// Partitions: the wait that a frame of a far higher view has begun ends as soon as the
-        /// group's view is close to that view.
-        WaitEndsNear,
-        /// Partitions: a folder that replaces a damaged one keeps its log view.
-        EmptyFolderClaimsView,
-    }
-    later {
-        /// Partitions: damage to a shared file also makes partitions amnesic that were created
-        /// later.
-        HealedDamageCounts,
-        /// A node does not record what it serves to the members of consumer groups.
-        WorkIsForgotten,
-        /// Partitions: a record leaves the tail log before its partition's files are synced.
-        RecordGoesUnsynced,
-        /// Partitions: a start applies tail log records that do not continue the checkpoint.
-        VoidRecordReplayed,
-        /// Partitions: the tail log drops the records of a partition that stays closed.
-        UnopenedRecordsVoided,
-        /// Partitions: a start applies only those tail log records that have messages.
-        ReplaySkipsOffsets,
-        /// Shared commits: a batch retires an epoch before the writes of that epoch are synced in
-        /// their own files.
-        EpochRetiredBeforeSync,
-        /// Shared commits: a start applies the newest writes of the redo files first.
-        CommitsReplayedInReverse,
-    }
+/// A deliberate bug: one rule that is switched off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Bug {
+    /// One acknowledgement too few commits an op.
+    ReplicationQuorumLow,
+    /// One `DoViewChange` too few starts a view.
+    ViewChangeQuorumLow,
+    /// One nack too few discards an op.
+    NackQuorumLow,
+    /// A prepare counts as durable before it is on disk.
+    DurableBeforeSync,
+    /// An unreadable entry is nacked in a `DoViewChange`.
+    DamagedIsNacked,
+    /// An unreadable entry is treated as if it never existed.
+    DamagedIsForgotten,
+    /// A primary-elect raises its log view at the merge, before it has the whole log.
+    LogViewAtMerge,
+    /// A backup records the log view of an adopted log before it has the bodies.
+    LogViewBeforeBodies,
+    /// Messages of a view are sent before the view is on disk.
+    ViewBeforeRecord,
+    /// The longest log wins a merge, not the one of the highest log view.
+    LongestLogWins,
+    /// A restarted replica takes part in view changes at once.
+    RecoveringVotes,
+    /// The parent checksum of a prepare from the primary is not checked.
+    ParentUnchecked,
+    /// A repaired prepare is accepted as verified without a check.
+    RepairUnchecked,
+    /// An entry below the commit point is applied without proof that it is the committed one.
+    SuspectApplied,
+    /// A primary-elect starts its view with the merged headers, without fetching the bodies.
+    ElectWithoutBodies,
+    /// A delayed `StartView` of the current view is adopted again.
+    ViewAdoptedAgain,
+    /// A `StartView` that ends below the commit point is adopted.
+    AdoptsBelowCommit,
+    /// A new primary drops the uncommitted ops.
+    SuffixForgotten,
+    /// Timestamps follow the wall clock alone.
+    TimestampUnordered,
+    /// Unacknowledged prepares are not sent again.
+    NoRetransmission,
+    /// A primary sends no heartbeats.
+    NoHeartbeat,
+    /// A backup does not request the ops that it lacks.
+    GapUnreported,
+    /// Old entries above the head of an adopted log are kept.
+    OldSuffixStays,
+    /// A `DoViewChange` marks a prepare as present that is still being written.
+    WritingIsPresent,
+    /// Replacing an entry also truncates the valid entries above it from the disk.
+    ReplacementTruncatesSuffix,
+    /// Prepares fetched for a view that did not start count as part of the replica's own log.
+    FetchedIsOwn,
+    /// An entry of the recorded view counts as verified at boot even if a later entry
+    /// contradicts it.
+    ContradictedIsVerified,
+    /// A failed superblock write is not tried again.
+    NoPersistRetry,
+    /// Acknowledgements of an older view count.
+    StaleAcknowledgement,
+    /// A header without its body does not count as a nack.
+    MissingBodyNotNacked,
+    /// A replica in a view change does not probe for a `StartView` that it missed.
+    NoViewProbe,
+    /// A request that was executed before is executed again.
+    DuplicateExecuted,
+    /// Requests of a session that was replaced are executed.
+    EpochIgnored,
+    /// A transferred client table comes without its sessions.
+    TableNotInstalled,
+    /// Repair: a peer that has nothing to send is asked again, and no other peer is.
+    PeerNeverChanges,
+    /// Repair: a peer that says it no longer has a range is not believed.
+    RefusalIgnored,
+    /// State transfer: the digest of the fetched data is not checked.
+    DigestUnchecked,
+    /// State transfer: state that is older than the local state is installed.
+    OlderOfferTaken,
+    /// Partitions: the next offset is not rewound when a suffix of the log is dropped.
+    OffsetNotRewound,
+    /// Partitions: the deduplication window of a producer ends one request too early, so a
+    /// retry of its newest request is executed again.
+    DedupForgetsNewest,
+    /// Partitions: a backup purges as soon as the metadata has the purge, and not at its marker
+    /// in the log.
+    PurgeAtOnce,
+    /// Partitions: readers are told of messages that are not committed.
+    OffsetPublishedEarly,
+    /// After a restart, a `StartView` is adopted although the log has a later prepare of that
+    /// view.
+    StaleStartViewAdopted,
+    /// A `DoViewChange` claims its log view although the sender lacks the header of its head.
+    LogViewWithoutHead,
+    /// The commit point of an adopted log is recorded beside the log view of the older one.
+    LaterCommitRecorded,
+    /// An applied op without a record does not get its identity from the view's log.
+    AppliedLacksIdentity,
+    /// At boot, the applied op gets its identity from an unverified record.
+    IdentityFromStaleRecord,
+    /// Repair: a replica that needs a transfer serves no peer, not even the primary-elect.
+    ElectUnserved,
+    /// Repair: a backup that lacks the same ops is asked again after each refused transfer.
+    LaggingPeerAskedAgain,
+    /// State transfer: disconnected peers are asked too.
+    AbsentPeerAsked,
+    /// State transfer: a peer that does not answer is asked again in every round.
+    SilentPeerAsked,
+    /// Partitions: a pending purge deletes transferred state that dates from after the purge.
+    PurgeAfterInstall,
+    /// Partitions: a probe with a far higher view, which may come from another incarnation, is
+    /// handled before the metadata is known to be current.
+    HighViewProbeHandled,
+    /// Partitions: the wait that a frame of a far higher view has begun ends as soon as the
+    /// group's view is close to that view.
+    HighViewWaitEndsEarly,
+    /// Partitions: a folder that replaces a damaged one keeps its log view.
+    EmptyFolderClaimsView,
+    /// Repair: a record below a damaged one is never served to a peer.
+    UnverifiedRecordUnserved,
+    /// Node: only views distinguish a partition's incarnations, and a restart forgets the
+    /// highest view.
+    IncarnationByView,
+    /// Node: a request to delete the oldest segments is resolved to an offset while a purge is
+    /// under way.
+    DeletionPassesPurge,
+    /// Node: a purge is answered before its markers have committed.
+    PurgeAnsweredEarly,
+    /// Node: a peer without a link to this node is assumed to have acknowledged nothing.
+    UnlinkedIsAbsent,
+    /// Partitions: each replica removes segments by its own copy of the topic's options, which
+    /// may be outdated.
+    RetentionUnconfirmed,
+    /// Partitions: a folder that cannot be read counts as damaged.
+    UnavailableIsDamaged,
+    /// Partitions: a group whose folders are missing on all nodes starts empty.
+    MissingStartsEmpty,
+    /// Node: once ready, a node stays ready.
+    ReadinessNeverReset,
+    /// Node: a replica with an empty disk takes part in the group at once, without a refill.
+    EmptyNodeLeads,
+    /// Node: a session outlives its user, and acts as the next user with that id.
+    SessionOutlivesUser,
+    /// Node: members of consumer groups stay when their node is lost.
+    LostMembersStay,
+    /// Memory budget: bytes that were flushed still count as unflushed.
+    BudgetStaysFull,
+    /// Lease: after a power cut a single node continues at the end of its files, without an
+    /// offset jump.
+    LeaseNotSkipped,
+    /// Recovery from damaged redo files: they are removed before the node is marked as
+    /// recovering.
+    RedoRemovedBeforeMark,
+    /// Node: a refilled node keeps the root user that it was started with.
+    RootNotAdopted,
+    /// Node: a group stays with the node that won its election, and is not handed over to the
+    /// metadata primary.
+    GroupsStayApart,
+    /// Node: it takes timestamps from its own clock, even if its peers' clocks disagree.
+    OwnClockWins,
+    /// Protocol 0.12: a send without a receipt is executed, however old it is.
+    ExpiredRetryExecuted,
+    /// Protocol 0.12: a client's recent request numbers, kept for deduplication, count as a
+    /// receipt.
+    RequestNumberIsReceipt,
+    /// Protocol 0.12: the batch of an unknown idempotent producer is executed if its sequence
+    /// number is 0.
+    UnknownProducerAccepted,
+    /// Protocol 0.12: a primary overlooks the producers of the batches that it inherited.
+    InheritedProducerForgotten,
+    /// Protocol 0.12: a backup answers for one partition of a multi-partition poll with
+    /// `TransientNotAccepted`, so the reader keeps asking that backup.
+    MultiPollKeepsRoute,
+    /// Protocol 0.12: a poll raises the stored offset although it is refused.
+    OffsetRaisedBeforeRefusal,
+    /// Permissions: a permission on a stream or topic remains after that is deleted.
+    PermissionsOutliveIds,
+    /// Lease: a view that may have lost messages gives their offsets to new ones.
+    JumpIsOmitted,
+    /// Partitions: damage to a shared file also makes partitions amnesic that were created
+    /// later.
+    RepairedDamageCounts,
+    /// A node does not record what it serves to the members of consumer groups.
+    ServedOffsetsForgotten,
+    /// Partitions: a record leaves the tail log before its partition's files are synced.
+    RecordGoesUnsynced,
+    /// Partitions: a start applies tail log records that do not continue the checkpoint.
+    StaleTailRecordReplayed,
+    /// Partitions: the tail log drops the records of a partition that stays closed.
+    UnopenedRecordsDropped,
+    /// Partitions: a start applies only those tail log records that have messages.
+    ReplaySkipsOffsets,
+    /// Shared commits: a batch retires an epoch before the writes of that epoch are synced in
+    /// their own files.
+    EpochRetiredBeforeSync,
+    /// Shared commits: a start applies the newest writes of the redo files first.
+    CommitsReplayedInReverse,
 }
 
 thread_local! {
     static ACTIVE: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-impl Bug {
-    /// Switches this bug on for this thread, replacing any other. `activate(None)` switches it off.
-    pub fn activate(self) {
-        ACTIVE.set(Some(self));
-    }
+/// Switches one bug on for all code on this thread, or all bugs off.
+pub fn activate(bug: Option<Bug>) {
+    ACTIVE.set(bug);
+}
 
+impl Bug {
     /// Whether this bug is switched on for this thread.
     #[must_use]
     pub fn is_active(self) -> bool {
         COMPILED_IN && ACTIVE.get() == Some(self)
-    }
-}
-
-/// Switches one bug on for all code on this thread, or all bugs off.
-pub fn activate(mutation: Option<Mutation>) {
-    ACTIVE.set(mutation.map(Bug::from));
-}
-
-/// Whether a bug is switched on for this thread.
-#[must_use]
-pub fn is_active(mutation: Mutation) -> bool {
-    mutation.is_active()
-}
-
-impl Mutation {
-    /// Whether this bug is switched on for this thread.
-    #[must_use]
-    pub fn is_active(self) -> bool {
-        Bug::from(self).is_active()
     }
 
     /// For tests: runs `scenario`, and then again with this bug on if bugs are [`COMPILED_IN`].
@@ -380,10 +271,10 @@ mod tests {
 
     #[test]
     fn one_bug_is_on_at_a_time() {
-        let on = || (mutated!(NoHeartbeat), mutated!(ReadinessLatched));
-        activate(Some(Mutation::NoHeartbeat));
+        let on = || (mutated!(NoHeartbeat), mutated!(ReadinessNeverReset));
+        activate(Some(Bug::NoHeartbeat));
         assert_eq!(on(), (COMPILED_IN, false));
-        Bug::ReadinessLatched.activate();
+        activate(Some(Bug::ReadinessNeverReset));
         assert_eq!(on(), (false, COMPILED_IN));
         activate(None);
         assert_eq!(on(), (false, false));
@@ -392,7 +283,7 @@ mod tests {
     #[test]
     fn a_scenario_must_pass_without_the_bug_and_fail_with_it() {
         let passes = |scenario: fn()| {
-            std::panic::catch_unwind(|| Mutation::NoHeartbeat.assert_caught_by(scenario)).is_ok()
+            std::panic::catch_unwind(|| Bug::NoHeartbeat.assert_caught_by(scenario)).is_ok()
         };
         assert!(passes(|| assert!(!mutated!(NoHeartbeat))));
         assert!(!passes(|| panic!("always")));

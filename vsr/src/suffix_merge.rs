@@ -467,7 +467,7 @@ impl<'a> Merger<'a> {
             } else if entry.header.is_some()
                 && !entry.present
                 && op > vote.commit
-                && !mutated!(NameIsNoDenial)
+                && !mutated!(MissingBodyNotNacked)
             {
                 // The voter adopted the header and never had the body, so it never acknowledged the
                 // op. The mutation fails to count such a header as a nack.

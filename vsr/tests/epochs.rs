@@ -1,6 +1,6 @@
 //! A later login fences the requests of an earlier one.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::sessions::{Check, ClientTable};
 use biplane_wire::{
     Checksum, ClientId, Command, Message, Op, PrepareHeader, ReplyHeader, RequestNumber,
@@ -8,7 +8,7 @@ use biplane_wire::{
 
 #[test]
 fn a_request_of_a_superseded_session_is_refused() {
-    Mutation::EpochIgnored.assert_caught_by(|| {
+    Bug::EpochIgnored.assert_caught_by(|| {
         let (client, mut table) = (ClientId(7), ClientTable::new(4));
         for op in [1, 2] {
             let mut prepare = PrepareHeader::new(Command::Prepare);

@@ -1,7 +1,7 @@
 //! Normal operation of one replica at a time: the table of a received prepare, admission,
 //! acknowledgements, retransmission, promises that wait for the disk (chapter 03 section 6).
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{
     Admission, DenyReason, Durability, HaltReason, Ignored, Input, Output, Promotion, Refusal,
     Status, TransferStage,
@@ -547,7 +547,6 @@ fn chain_ends_before_the_primary() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::ParentUnchecked
-        .assert_caught_by(row_9_fork_in_the_same_view_stops_the_metadata_replica);
-    Mutation::StaleAcknowledgement.assert_caught_by(acknowledgements_that_do_not_fit_are_ignored);
+    Bug::ParentUnchecked.assert_caught_by(row_9_fork_in_the_same_view_stops_the_metadata_replica);
+    Bug::StaleAcknowledgement.assert_caught_by(acknowledgements_that_do_not_fit_are_ignored);
 }

@@ -1,7 +1,7 @@
 //! What a replica knows of its log when it comes back, and what it records for that while it takes
 //! over another's.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Boot, Input, LogEntry, Output, Start, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
@@ -180,15 +180,15 @@ fn an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart() 
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::OvertakenIsAdopted.assert_caught_by(
+    Bug::StaleStartViewAdopted.assert_caught_by(
         an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart,
     );
-    Mutation::HeadlessClaimsView.assert_caught_by(head_that_is_a_number_alone_is_of_no_log_view);
-    Mutation::LaterCommitRecorded
+    Bug::LogViewWithoutHead.assert_caught_by(head_that_is_a_number_alone_is_of_no_log_view);
+    Bug::LaterCommitRecorded
         .assert_caught_by(commit_point_of_a_later_log_is_not_recorded_with_an_older_one);
-    Mutation::StaleRecordNames
+    Bug::IdentityFromStaleRecord
         .assert_caught_by(record_at_the_applied_op_is_its_name_only_when_it_is_proven);
-    Mutation::AppliedUnnamed.assert_caught_by(primary_that_does_not_hold_its_head_learns_its_name);
+    Bug::AppliedLacksIdentity.assert_caught_by(primary_that_does_not_hold_its_head_learns_its_name);
 }
 
 #[test]

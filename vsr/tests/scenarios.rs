@@ -1,7 +1,7 @@
 //! Scenarios with three or more nodes: normal operation, and the faults that a cluster must
 //! survive.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Output, RoleChange, Status};
 use biplane_wire::{Checksum, Command, DoViewChangeHeader, Op, PrepareHeader, Suffix, Typed, View};
 
@@ -390,7 +390,7 @@ fn replicas_that_stopped_in_different_views_join_one_election() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::RecoveringVotes
+    Bug::RecoveringVotes
         .assert_caught_by(replicas_that_stopped_in_different_views_join_one_election);
 }
 

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 
 use crate::support::play::{Play, Row};
 
@@ -143,6 +143,6 @@ fn deliberate_bugs_are_caught() {
         let text = fs::read_to_string(folder().join(name)).expect("a readable script");
         assert!(played(&text) == text, "{name} takes another course");
     }
-    Mutation::NoPersistRetry.assert_caught_by(|| replay("h11-superblock-fails.txt"));
-    Mutation::FetchedIsOwn.assert_caught_by(|| replay("found-elect-gives-up.txt"));
+    Bug::NoPersistRetry.assert_caught_by(|| replay("h11-superblock-fails.txt"));
+    Bug::FetchedIsOwn.assert_caught_by(|| replay("found-elect-gives-up.txt"));
 }

@@ -80,7 +80,7 @@ impl MetadataPlane {
     fn can_remove_stale_grants(&self) -> bool {
         !self.stale_grants.is_empty()
             && !self.liveness.has_older_peer()
-            && !mutated!(GrantsOutliveIds)
+            && !mutated!(PermissionsOutliveIds)
     }
 
     /// Applies the rules of the module comment to one request.

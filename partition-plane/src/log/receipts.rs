@@ -234,13 +234,14 @@ impl Receipts {
         let highest = window
             .highest_request(client)
             .max(receipt.map(|it| it.request));
-        // Two deliberate bugs: `RowWithoutReceipt` takes a row of the deduplication table for a
-        // receipt, and `HorizonIgnored` executes a send without a receipt however old it is.
-        let has_seen_all = receipt.is_some() || mutated!(RowWithoutReceipt) && highest.is_some();
+        // Two deliberate bugs: `RequestNumberIsReceipt` takes a row of the deduplication table for a
+        // receipt, and `ExpiredRetryExecuted` executes a send without a receipt however old it is.
+        let has_seen_all =
+            receipt.is_some() || mutated!(RequestNumberIsReceipt) && highest.is_some();
         match created_after {
             _ if is_known => Ok(None),
             _ if highest > Some(request) => Err(REQUEST_TOO_OLD),
-            _ if !is_send || has_seen_all || mutated!(HorizonIgnored) => Ok(None),
+            _ if !is_send || has_seen_all || mutated!(ExpiredRetryExecuted) => Ok(None),
             // Without a receipt, the send is provably new only if it was created after the last
             // time that this replica forgot a send (its horizon). `LIFECYCLE_BUSY` refuses it while
             // its age is unknown, and `BEFORE_HORIZON` tells the host that the client must

@@ -113,7 +113,7 @@ impl LossDetector {
         let is_from_before_start = self.past_revision.is_none_or(|past| revision <= past);
         // The mutation lets damage that was already repaired ("healed") affect partitions that were
         // created later.
-        self.may_lack_rows && (is_from_before_start || biplane_vsr::mutated!(HealedDamageCounts))
+        self.may_lack_rows && (is_from_before_start || biplane_vsr::mutated!(RepairedDamageCounts))
     }
 
     /// Compares a folder with the shared files, and adds to `recovered` what they know.

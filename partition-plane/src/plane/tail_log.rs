@@ -55,8 +55,8 @@ impl PartitionPlane {
         let inherited = &mut self.cx.files.tail_log.recovered_records;
         for incarnation @ (group, revision) in inherited.incarnations() {
             let is_kept = match self.slots.get(&group) {
-                // The deliberate bug `UnopenedRecordsVoided` drops its records.
-                Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
+                // The deliberate bug `UnopenedRecordsDropped` drops its records.
+                Some(Slot::Refused(_)) if mutated!(UnopenedRecordsDropped) => false,
                 // The records may belong to the refused folder, although another partition now has
                 // its name.
                 Some(Slot::Refused(_)) => true,

@@ -130,8 +130,8 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
         let is_obsolete = identity != Some(record.header().parent())
             || record.views.log_view < views.view
             || batch.is_some_and(|batch| batch.base_offset != end);
-        // `VoidRecordReplayed` is the deliberate bug of replaying an obsolete record.
-        if is_obsolete && !mutated!(VoidRecordReplayed) {
+        // `StaleTailRecordReplayed` is the deliberate bug of replaying an obsolete record.
+        if is_obsolete && !mutated!(StaleTailRecordReplayed) {
             break;
         }
         op = op.next();

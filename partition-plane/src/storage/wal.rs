@@ -105,8 +105,9 @@ impl PrepareLog {
     /// Whether another file may record `op` as applied. A restart assumes that the log's record at
     /// that op is the applied one, so a replaced record must have left the disk first.
     pub(crate) fn may_restart_at(&self, op: Op) -> bool {
-        // The deliberate bug `StaleRecordNames` trusts a record that has been replaced.
-        !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op)) || vsr::mutated!(StaleRecordNames)
+        // The deliberate bug `IdentityFromStaleRecord` trusts a record that has been replaced.
+        !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op))
+            || vsr::mutated!(IdentityFromStaleRecord)
     }
 
     /// Returns the limits of the log that the admission of a request must check.

@@ -190,7 +190,7 @@ impl Requester {
         };
         // A backup that lacks the same ops reports them as evicted. If the transfer is refused,
         // another peer is asked next, even a primary that has failed before.
-        if session.peer != primary && !biplane_vsr::mutated!(LaggardAskedAgain) {
+        if session.peer != primary && !biplane_vsr::mutated!(LaggingPeerAskedAgain) {
             self.failed = Some(session.peer);
         }
         self.close(outcome, out);

@@ -3,11 +3,11 @@
 //! They take thousands of seeds to find, so each is covered by a scripted scenario in the tests of
 //! its crate. The seed here once showed the bug; any change of the traces may end that.
 
-use super::{Core, Expectation, Mutation};
+use super::{Bug, Expectation, Mutation};
 use crate::options::Profile;
 
 const fn regression(
-    rule: Core,
+    rule: Bug,
     name: &'static str,
     found_by: &'static [&'static str],
     profile: Profile,
@@ -30,28 +30,28 @@ const SLOW_HASHING: &[&str] = &["knobs=chunks+reads+buffers"];
 /// Each reverts the fix of a real bug; `docs/protocol/rules.md` has the rules.
 pub const MENDED: &[Expectation] = &[
     regression(
-        Core::OvertakenIsAdopted,
+        Bug::StaleStartViewAdopted,
         "overtaken-is-adopted",
         &["O11"],
         Profile::Correlated,
         32_000_070,
     ),
     regression(
-        Core::HeadlessClaimsView,
+        Bug::LogViewWithoutHead,
         "headless-claims-view",
         &["O17"],
         Profile::Lite,
         50_036_204,
     ),
     regression(
-        Core::LaterCommitRecorded,
+        Bug::LaterCommitRecorded,
         "later-commit-recorded",
         &["O1"],
         Profile::Lite,
         50_077_108,
     ),
     regression(
-        Core::StaleRecordNames,
+        Bug::IdentityFromStaleRecord,
         "stale-record-names",
         &["O1"],
         Profile::Purge,
@@ -60,7 +60,7 @@ pub const MENDED: &[Expectation] = &[
     Expectation {
         settings: SLOW_HASHING,
         ..regression(
-            Core::AbsentPeerAsked,
+            Bug::AbsentPeerAsked,
             "absent-peer-asked",
             &["O17"],
             Profile::Correlated,
@@ -68,28 +68,28 @@ pub const MENDED: &[Expectation] = &[
         )
     },
     regression(
-        Core::PurgeAfterInstall,
+        Bug::PurgeAfterInstall,
         "purge-after-install",
         &["O14"],
         Profile::Purge,
         60_400_014,
     ),
     regression(
-        Core::FarQuestionHeard,
+        Bug::HighViewProbeHandled,
         "far-question-heard",
         &["O11"],
         Profile::Churn,
         19_000_134,
     ),
     regression(
-        Core::WaitEndsNear,
+        Bug::HighViewWaitEndsEarly,
         "wait-ends-near",
         &["O17"],
         Profile::Transfer,
         73_120_033,
     ),
     regression(
-        Core::LaggardAskedAgain,
+        Bug::LaggingPeerAskedAgain,
         "laggard-asked-again",
         &["O14"],
         Profile::Purge,
@@ -98,7 +98,7 @@ pub const MENDED: &[Expectation] = &[
     Expectation {
         settings: SLOW_HASHING,
         ..regression(
-            Core::SilentPeerAsked,
+            Bug::SilentPeerAsked,
             "silent-peer-asked",
             &["O17"],
             Profile::Correlated,

@@ -40,7 +40,7 @@ pub struct Search {
 ///
 /// A setting that does not fit.
 pub fn search(
-    expected: &Expectation<impl Sized>,
+    expected: &Expectation,
     first: u64,
     most: u64,
     more: &[String],
@@ -75,7 +75,7 @@ pub fn search(
 ///
 /// A setting that does not fit.
 pub fn line(
-    expected: &Expectation<impl Sized>,
+    expected: &Expectation,
     starts: u64,
     more: &[String],
 ) -> Result<(String, bool), String> {

@@ -69,7 +69,7 @@ fn crash_after(way: usize, calls: u64, bug: Option<Bug>) -> Node {
     let (mode, stall) = WAYS[way];
     let mut node = Node::with_topics(1 + way as u64);
     // A new play switches all bugs off.
-    bug.into_iter().for_each(Bug::activate);
+    mutation::activate(bug);
     node.play().stall_disk_after(0, calls, stall);
     for step in script() {
         // Beside a stalled queue the script goes on as far as it gets.

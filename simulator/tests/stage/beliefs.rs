@@ -3,7 +3,7 @@
 
 use biplane_simulator::disk::{CrashMode, FolderSlip};
 use biplane_simulator::planes::Mishap;
-use biplane_vsr::mutation::{Bug, COMPILED_IN};
+use biplane_vsr::mutation::{self, Bug, COMPILED_IN};
 use biplane_wire::request::{DeleteSegments, StreamRequest, TopicRequest, UpdateTopic};
 use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, TlvBuilder, TlvKind};
 
@@ -24,7 +24,7 @@ pub(super) fn assert_caught_with(bug: Bug, by: &str, settings: &[&str], script: 
         let outcome = std::panic::catch_unwind(|| {
             // A race may need several seeds; the first that fails ends the run.
             perform_seeds(&[1, 2, 3, 4, 5, 6, 7, 8], 3, settings, |stage| {
-                bug.activate();
+                mutation::activate(Some(bug));
                 script(stage);
             });
         });
@@ -94,7 +94,7 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn healed_damage_does_not_count_for_a_later_topic() {
-    assert_caught(Bug::HealedDamageCounts, "O32", |stage| {
+    assert_caught(Bug::RepairedDamageCounts, "O32", |stage| {
         stage.create_topic("replicated");
         stage.write(1);
         stage.settle();

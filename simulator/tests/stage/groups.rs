@@ -171,7 +171,12 @@ fn members_that_come_and_go_take_no_work_from_another() {
     // Each message is processed once only while one node leads, and a slow disk would depose it.
     // The runs with drawn faults check O34 across such changes.
     let settings = ["tiny=true", "diskslow=0"];
-    assert_caught_with(Bug::WorkIsForgotten, "O34", &settings, replace_members);
+    assert_caught_with(
+        Bug::ServedOffsetsForgotten,
+        "O34",
+        &settings,
+        replace_members,
+    );
 }
 
 /// A member repeats its store of offset 0, as the official client does, while another has the
@@ -210,5 +215,10 @@ fn repeat_an_old_store(stage: &mut Stage) {
 fn a_former_owner_undoes_no_progress() {
     let settings = ["tiny=true", "diskslow=0"];
     let oracle = "O34 no progress is undone";
-    assert_caught_with(Bug::WorkIsForgotten, oracle, &settings, repeat_an_old_store);
+    assert_caught_with(
+        Bug::ServedOffsetsForgotten,
+        oracle,
+        &settings,
+        repeat_an_old_store,
+    );
 }

@@ -93,7 +93,7 @@ fn a_second_power_cut_at_any_time_after_the_replay_takes_nothing() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn the_records_of_a_partition_that_stays_closed_wait_for_it() {
-    assert_caught_with(Bug::UnopenedRecordsVoided, "serves", LONG, |stage| {
+    assert_caught_with(Bug::UnopenedRecordsDropped, "serves", LONG, |stage| {
         hold(stage, 5);
         stage.play.run(SYNCED);
         for slip in [FolderSlip::NotMounted, FolderSlip::WrongOwner] {
@@ -108,7 +108,7 @@ fn the_records_of_a_partition_that_stays_closed_wait_for_it() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn ops_that_the_group_has_lost_do_not_return_after_an_install() {
-    assert_caught_with(Bug::VoidRecordReplayed, "O22", LONG, |stage| {
+    assert_caught_with(Bug::StaleTailRecordReplayed, "O22", LONG, |stage| {
         hold(stage, 10);
         stage.play.crash(2, CrashMode::KeepAll);
         (0..2).for_each(|node| stage.play.crash(node, CrashMode::LoseAll));

@@ -170,8 +170,8 @@ impl Replica {
     fn identify_applied_from_log(&mut self) {
         let stored = self.log.entry(self.commit_min());
         // The mutation takes the identity from an unverified entry too.
-        let verified =
-            stored.filter(|stored| stored.trust == Trust::Verified || mutated!(StaleRecordNames));
+        let verified = stored
+            .filter(|stored| stored.trust == Trust::Verified || mutated!(IdentityFromStaleRecord));
         self.commit
             .set_applied_identity(verified.map(PrepareEntry::checksum));
         if self.commit.applied().identity.is_none() {
@@ -268,7 +268,7 @@ impl Replica {
                 let timestamp = stored.header().timestamp();
                 let is_late = verified_timestamp.is_some_and(|above| timestamp >= above);
                 // The mutation trusts an entry although a later one contradicts it.
-                let is_refuted = (is_refuted || is_late) && !mutated!(RefutedIsCertain);
+                let is_refuted = (is_refuted || is_late) && !mutated!(ContradictedIsVerified);
                 stored.trust = if is_proven && !is_refuted {
                     verified_timestamp = Some(timestamp);
                     Trust::Verified

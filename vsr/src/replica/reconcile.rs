@@ -40,7 +40,7 @@ impl Replica {
         let storage = match durability {
             Durability::Memory => Storage::Memory,
             // The mutation counts a prepare as durable before it is on disk.
-            Durability::Disk if mutated!(HeldBeforeSync) => Storage::Durable,
+            Durability::Disk if mutated!(DurableBeforeSync) => Storage::Durable,
             Durability::Disk => Storage::Writing,
         };
         if durability == Durability::Disk {
@@ -114,7 +114,7 @@ impl Replica {
         assert!(from > self.commit_min(), "applied ops are never taken out");
         let damaged = self.damaged_between(from, self.target_head());
         // The mutation also truncates the valid entries above a wrong one from the disk.
-        let (kept, uncertain) = if mutated!(CutTakesWhatItKeeps) {
+        let (kept, uncertain) = if mutated!(ReplacementTruncatesSuffix) {
             (None, Vec::new())
         } else {
             (self.last_kept_on_disk(from), self.uncertain_above(from))
@@ -238,7 +238,7 @@ impl Replica {
         let lowest_wrong = self.verify_entries();
         let above = self.target_head().next();
         // The mutation keeps the old entries above the new log's head.
-        if self.log.has_entry_from(above) && !mutated!(LeftoversStay) {
+        if self.log.has_entry_from(above) && !mutated!(OldSuffixStays) {
             self.truncate_from(above, cx);
         }
         if let Some(from) = lowest_wrong {
@@ -295,7 +295,7 @@ impl Replica {
     /// would accept that prepare.
     fn identify_applied_from_view(&mut self) {
         // The mutation leaves the identity unknown.
-        if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
+        if self.commit.applied().identity.is_some() || mutated!(AppliedLacksIdentity) {
             return;
         }
         if let Some(listed) = self.view_log_header(self.commit_min()).copied() {

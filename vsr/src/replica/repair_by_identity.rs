@@ -20,7 +20,7 @@ impl Replica {
         let Some(elect) = self
             .role
             .primary_elect()
-            .filter(|_| !mutated!(DoubtedRecordUnserved))
+            .filter(|_| !mutated!(UnverifiedRecordUnserved))
         else {
             return;
         };

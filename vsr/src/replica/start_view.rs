@@ -81,7 +81,7 @@ impl Replica {
                 Err(Ignored::NothingNew)
             };
         }
-        let adopts_anyway = mutated!(ViewAdoptedAgain) || mutated!(OvertakenIsAdopted);
+        let adopts_anyway = mutated!(ViewAdoptedAgain) || mutated!(StaleStartViewAdopted);
         if self.is_older_than_log(header) && !overrules && !adopts_anyway {
             return Err(Ignored::NothingNew);
         }

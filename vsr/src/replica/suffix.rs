@@ -31,7 +31,7 @@ impl Replica {
             // The replica restarted with the log up to its position.
             self.position().view
         } else if self.views.is_log_lost()
-            || self.is_head_unknown() && !mutated!(HeadlessClaimsView)
+            || self.is_head_unknown() && !mutated!(LogViewWithoutHead)
         {
             View(0)
         } else {
@@ -89,7 +89,7 @@ impl Replica {
                 },
             };
         }
-        if self.log.is_damaged(op) && !mutated!(DamagedIsDenied) {
+        if self.log.is_damaged(op) && !mutated!(DamagedIsNacked) {
             return UNKNOWN;
         }
         if let Some(header) = self

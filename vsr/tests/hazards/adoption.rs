@@ -1,6 +1,6 @@
 //! How a backup adopts the log of a `StartView`, and what it then keeps and acknowledges.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Ignored, Ingest, NeedKind, Output};
 use biplane_wire::{Checksum, Command, Op, PrepareOkHeader, View};
 
@@ -165,5 +165,5 @@ fn what_was_only_offered_is_not_acknowledged() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::AdoptsBelowCommit.assert_caught_by(h27_delayed_announcement_does_not_rewind);
+    Bug::AdoptsBelowCommit.assert_caught_by(h27_delayed_announcement_does_not_rewind);
 }

@@ -1,6 +1,6 @@
 //! What a replica's `DoViewChange` says about its log.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Ingest, Input, LogEntry, Start};
 use biplane_wire::{Checksum, Op, PrepareHeader, Suffix, View};
 
@@ -215,7 +215,7 @@ fn damaged_entry_is_neither_denied_nor_offered() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::WritingIsPresent.assert_caught_by(h25_entry_on_its_way_to_the_disk_is_not_present);
-    Mutation::RefutedIsCertain
+    Bug::WritingIsPresent.assert_caught_by(h25_entry_on_its_way_to_the_disk_is_not_present);
+    Bug::ContradictedIsVerified
         .assert_caught_by(own_op_that_is_younger_than_the_log_above_it_is_not_shown);
 }

@@ -1,6 +1,6 @@
 //! Which ops a backup reports as missing, and which repaired or left-over entries it trusts.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Ignored, Ingest, IngestRefusal, NeedKind, Output};
 use biplane_wire::{Checksum, Message, Op, View};
 
@@ -218,5 +218,5 @@ fn leftovers_that_fill_all_room_are_settled_from_below() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::RepairUnchecked.assert_caught_by(h14_superseded_repair_frame_is_refused);
+    Bug::RepairUnchecked.assert_caught_by(h14_superseded_repair_frame_is_refused);
 }

@@ -1,6 +1,6 @@
 //! What a primary-elect does from the merge until its view has started.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Ignored, Ingest, LogEntry, NeedKind, Start, Status};
 use biplane_wire::{Checksum, Command, Op, View};
 
@@ -243,5 +243,5 @@ fn h34_primary_behind_its_commit_point_is_not_caught_up() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::NameIsNoDenial.assert_caught_by(h01_header_without_body_counts_as_denial);
+    Bug::MissingBodyNotNacked.assert_caught_by(h01_header_without_body_counts_as_denial);
 }

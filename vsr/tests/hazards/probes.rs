@@ -1,6 +1,6 @@
 //! When a replica sends `RequestStartView`, and how its peers react.
 
-use biplane_vsr::mutation::Mutation;
+use biplane_vsr::mutation::Bug;
 use biplane_vsr::{Output, Status};
 use biplane_wire::{Checksum, Command, StartViewHeader, View};
 
@@ -104,5 +104,5 @@ fn a_probe_from_a_later_view_makes_the_primary_start_a_view_change() {
 
 #[test]
 fn deliberate_bugs_are_caught() {
-    Mutation::NoViewProbe.assert_caught_by(h10_backup_in_view_change_probes);
+    Bug::NoViewProbe.assert_caught_by(h10_backup_in_view_change_probes);
 }

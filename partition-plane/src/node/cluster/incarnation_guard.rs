@@ -93,8 +93,8 @@ impl IncarnationGuard {
         if view.0 < own.0.saturating_add(FAR_VIEWS) {
             // End the wait only when the group has reached that view. Getting close is not enough,
             // because the other incarnation may raise its view just as quickly.
-            // The deliberate bug `WaitEndsNear` ends the wait as soon as the views are close.
-            let slack = if biplane_vsr::mutated!(WaitEndsNear) {
+            // The deliberate bug `HighViewWaitEndsEarly` ends the wait as soon as the views are close.
+            let slack = if biplane_vsr::mutated!(HighViewWaitEndsEarly) {
                 FAR_VIEWS - 1
             } else {
                 0
@@ -122,8 +122,9 @@ impl IncarnationGuard {
 
 /// Returns the view that a frame claims its group has reached.
 fn claimed_view(frame: &ReplicaFrame) -> Option<View> {
-    // The deliberate bug `FarQuestionHeard` lets a probe from a far higher view pass at once.
-    if biplane_vsr::mutated!(FarQuestionHeard) && matches!(frame, ReplicaFrame::RequestStartView(_))
+    // The deliberate bug `HighViewProbeHandled` lets a probe from a far higher view pass at once.
+    if biplane_vsr::mutated!(HighViewProbeHandled)
+        && matches!(frame, ReplicaFrame::RequestStartView(_))
     {
         return None;
     }

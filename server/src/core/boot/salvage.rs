@@ -58,7 +58,7 @@ pub(super) fn salvage_redo_files(
 fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Result<(), FileError> {
     // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
     // the node trusting its logs.
-    if !mutated!(SalvageMarksLast) {
+    if !mutated!(RedoRemovedBeforeMark) {
         super::rejoin(folder)?;
     }
     for (path, writes) in replay.writes() {
@@ -86,7 +86,7 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Res
         let path = redo.parent().unwrap_or_else(DiskPath::root);
         folder::execute(folder, DiskOp::SyncDir { path })?;
     }
-    if mutated!(SalvageMarksLast) {
+    if mutated!(RedoRemovedBeforeMark) {
         super::rejoin(folder)?;
     }
     Ok(())

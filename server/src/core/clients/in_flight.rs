@@ -177,7 +177,8 @@ impl InFlightMessages {
     ) {
         let cursor = (group, query.key);
         let found = membership_status(state, cursor, member);
-        let Some((incarnation, _)) = found.filter(|_| !biplane_vsr::mutated!(WorkIsForgotten))
+        let Some((incarnation, _)) =
+            found.filter(|_| !biplane_vsr::mutated!(ServedOffsetsForgotten))
         else {
             return;
         };

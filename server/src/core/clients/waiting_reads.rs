@@ -317,7 +317,7 @@ impl WaitingReads {
                     // Unlike a fetch, a poll gets its status from the partition and not from the
                     // watch. It never gets `NOT_PRIMARY`, which sends a client to another node.
                     _ if !demand.is_fetch => Ok(it),
-                    Some(Err(status::NOT_PRIMARY)) if mutated!(FetchTargetKeepsRoute) => {
+                    Some(Err(status::NOT_PRIMARY)) if mutated!(MultiPollKeepsRoute) => {
                         Err(TRY_AGAIN)
                     }
                     Some(Err(status)) => Err(status),

@@ -96,7 +96,7 @@ impl ReadinessTracker {
         node: NodeConditions<'_>,
         tick: u64,
     ) -> Option<Health> {
-        if mutated!(ReadinessLatched) && self.readiness.is_ready() {
+        if mutated!(ReadinessNeverReset) && self.readiness.is_ready() {
             return None;
         }
         // While the topology is unsettled, the node may already have deleted a partition's files.
