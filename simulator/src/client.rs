@@ -7,7 +7,7 @@
 use biplane_wire::{ClientId, GroupId, Operation};
 
 use crate::machine::{Answer, Call};
-use crate::options::{Options, Variation};
+use crate::options::Options;
 use crate::prng::{Prng, Streams};
 use crate::time::{MILLISECOND, Nanos, SECOND};
 use crate::workload::{Step, WorkloadKind};
@@ -85,15 +85,6 @@ impl Client {
             wake_at: None,
             prng,
         }
-    }
-
-    /// Sets which further options its topics may have.
-    pub(crate) fn varied(mut self, variation: &Variation) -> Self {
-        if let WorkloadKind::Planes(workload) = &mut self.workload {
-            workload.spreads = variation.has_spread;
-            workload.uses_strict_retention = variation.has_strict_retention;
-        }
-        self
     }
 
     /// Requests that ended in success or in a refusal for good.

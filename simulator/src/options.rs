@@ -237,6 +237,9 @@ pub struct Options {
     pub silent: Option<String>,
     /// What was set by hand, in order.
     pub overrides: Vec<String>,
+    /// How the nodes are set up and operated. The world draws this when it is built, because the
+    /// draws depend on the final faults and the number of replicas.
+    pub(crate) variation: Variation,
 }
 
 /// Which classes a profile allows: always, perhaps, or never.
@@ -386,6 +389,7 @@ impl Options {
             mutation: None,
             silent: None,
             overrides: Vec::new(),
+            variation: Variation::default(),
         };
         let mut prng = streams.stream("options/sessions");
         options.groups = prng.chance(600_000);

@@ -3,7 +3,7 @@
 use crate::boundary_bugs::Mutation;
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
-use crate::options::{MachineKind, Options, Variation};
+use crate::options::{MachineKind, Options};
 use crate::time::{MILLISECOND, SECOND};
 
 /// Applies `key=value`.
@@ -28,8 +28,8 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
     };
     let mean = || number().map(|it| (it > 0).then_some(it * MILLISECOND));
     match key {
-        // The run reads these back from `overrides`.
-        _ if Variation::default().set(key, value)? => {}
+        // The world applies these again after it has drawn the variation.
+        _ if options.variation.set(key, value)? => {}
         "replicas" => {
             let count = small()?;
             if !(1..=6).contains(&count) {

@@ -20,7 +20,7 @@ pub(crate) use self::frames::{Intent, Read, Reply, Request, result_of, status};
 use self::sdk::Sdk;
 pub(crate) use self::sdk::{Link, Order};
 use crate::machine::Directory;
-use crate::options::{Options, Variation};
+use crate::options::Options;
 use crate::prng::Prng;
 use crate::time::Nanos;
 
@@ -31,7 +31,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// `index` is unique among the clients of both protocols.
-    pub(crate) fn new(index: usize, options: &Options, variation: &Variation, prng: Prng) -> Self {
+    pub(crate) fn new(index: usize, options: &Options, prng: Prng) -> Self {
         let sdk = Sdk::new(index, options, prng);
         let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = vec![
             Box::pin(sdk.clone().keep_session()),
@@ -41,7 +41,7 @@ impl Client {
             Box::pin(consumer::read_alone(sdk.clone())),
             Box::pin(consumer::read_in_groups(sdk.clone())),
         ];
-        if variation.has_conditional_writes {
+        if options.variation.has_conditional_writes {
             tasks.push(Box::pin(conditional::run(sdk.clone())));
         }
         for node in 0..options.replicas {

@@ -128,7 +128,6 @@ pub(crate) enum Phase {
 /// A simulated cluster with its clients, faults and oracles, for one run.
 pub struct World {
     pub(crate) options: Options,
-    variation: Variation,
     pub(crate) streams: Streams,
     pub(crate) queue: EventQueue<Event>,
     pub(crate) network: Network,
@@ -210,36 +209,35 @@ impl World {
 
     /// The world of these options with draws from these streams.
     #[must_use]
-    pub fn drawing_from(streams: Streams, options: Options, keep_log: bool) -> Self {
+    pub fn drawing_from(streams: Streams, mut options: Options, keep_log: bool) -> Self {
         let network = Network::new(options.replicas, options.network, &streams);
-        let variation = Variation::of(&options, &streams);
+        options.variation = Variation::of(&options, &streams);
         let clients = (0..options.clients)
-            .map(|index| Client::new(index, &options, &streams).varied(&variation))
+            .map(|index| Client::new(index, &options, &streams))
             .collect();
         let nodes = (0..options.replicas)
-            .map(|node| Node::new(node, &options, &variation, &streams))
+            .map(|node| Node::new(node, &options, &streams))
             .collect();
         let core = vec![true; usize::from(options.replicas)];
         Self {
             queue: EventQueue::new(streams.stream("schedule")),
             fault_prng: streams.stream("faults"),
             chunk_prng: streams.stream("chunks"),
-            tool_prng: variation.has_tools.then(|| streams.stream("tools")),
-            v12: v12::Clients::new(&options, &variation, &streams),
+            tool_prng: options.variation.has_tools.then(|| streams.stream("tools")),
+            v12: v12::Clients::new(&options, &streams),
             sdks: sdks::Sdks::default(),
-            wires: wires::Wires::new(&options, &variation),
-            variation,
+            wires: wires::Wires::new(&options),
             transport: transport::Transport::default(),
             fault_numbers: BTreeMap::new(),
             struck: Vec::new(),
             phase_ends: options.safety_max,
-            operator: operator::Operator::new(&options, &variation, &streams),
+            operator: operator::Operator::new(&options, &streams),
             agreement: agreement::Agreement::new(&streams),
             readiness: Readiness::default(),
             rights: Rights::default(),
             losses: Losses::default(),
             healed: amnesia::Healed::default(),
-            removals: Removals::new(removals::scale(&options, &variation)),
+            removals: Removals::new(removals::scale(&options)),
             positions: Positions::default(),
             cursors: Cursors::default(),
             work: BTreeMap::new(),

@@ -1,4 +1,5 @@
-//! The options of a run for which [`Options`] has no field, and cannot gain one.
+//! The part of [`Options`] that says how the nodes of a run are set up and operated. It is drawn
+//! after the rest has been set, because some draws depend on it.
 
 use biplane_server::core::SHARDS_MAX;
 

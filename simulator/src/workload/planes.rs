@@ -59,8 +59,6 @@ pub struct PlanesWorkload {
     directory_at: Option<u64>,
     calls: u64,
     options: Options,
-    pub(crate) spreads: bool,
-    pub(crate) uses_strict_retention: bool,
     names: u64,
     /// Broker times of batches that were read.
     times: Vec<u64>,
@@ -95,8 +93,6 @@ impl PlanesWorkload {
             directory_at: None,
             calls: 0,
             options: options.clone(),
-            spreads: false,
-            uses_strict_retention: false,
             times: Vec::new(),
             burst: None,
             refused_poll: None,
@@ -172,7 +168,7 @@ impl PlanesWorkload {
             let bytes = count.to_le_bytes();
             options.option("messages_required_to_save", TlvKind::U32, &bytes);
         }
-        if self.spreads && prng.chance(700_000) {
+        if self.options.variation.has_spread && prng.chance(700_000) {
             options.option("primaries", TlvKind::STRING, b"spread");
         }
         if self.options.upkeep {
@@ -303,7 +299,7 @@ impl PlanesWorkload {
     }
 
     fn draw_retention_mode(&self, options: &mut TlvBuilder, prng: &mut Prng) {
-        if self.uses_strict_retention && prng.chance(400_000) {
+        if self.options.variation.has_strict_retention && prng.chance(400_000) {
             let mode = ["strict", "strict", "keep-unread"][prng.index(3)];
             options.option("retention_mode", TlvKind::STRING, mode.as_bytes());
         }

@@ -59,7 +59,7 @@ impl World {
     pub(super) fn draw_node_fault(&mut self) {
         let now = self.queue.now();
         let count = self.options.replicas;
-        let is_due = self.variation.has_node_faults && now >= self.agreement.next_fault_at;
+        let is_due = self.options.variation.has_node_faults && now >= self.agreement.next_fault_at;
         if !is_due || count < 3 || self.has_node_fault() {
             return;
         }

@@ -96,7 +96,7 @@ impl World {
                 let mut disk = BootDisk::with_power(&mut this.disk, power);
                 let variation = Variation {
                     slip: this.slip.take(),
-                    ..self.variation
+                    ..self.options.variation
                 };
                 match PlanesNode::boot(&config, variation, this.power_cuts, &mut disk, out) {
                     Ok(machine) => Ok(Box::new(machine)),
@@ -176,7 +176,7 @@ impl World {
 
     /// May damage a redo file of a node that is about to boot, and may cut the boot short.
     fn strike_boot(&mut self, node: u8) -> Option<PowerCut> {
-        if !self.variation.has_recovery || self.phase == Phase::Liveness {
+        if !self.options.variation.has_recovery || self.phase == Phase::Liveness {
             return None;
         }
         let boot = self.nodes[usize::from(node)].boot;

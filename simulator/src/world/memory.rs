@@ -91,7 +91,7 @@ impl World {
         let is_held_up = this.paused || this.slow.is_some();
         if loses_data || is_full || is_held_up {
             DiskHealth::Unbound
-        } else if hangs || options.slow_parts > 0 || self.variation.disk_speed.is_some() {
+        } else if hangs || options.slow_parts > 0 || self.options.variation.disk_speed.is_some() {
             DiskHealth::Slow
         } else {
             DiskHealth::KeepsUp

@@ -61,7 +61,7 @@ impl World {
         let is_possible = self.options.machine == MachineKind::Planes
             && nodes.len() > 1
             && !self.options.network.datagram;
-        let Some(mixup) = self.variation.mixup.take().filter(|_| is_possible) else {
+        let Some(mixup) = self.options.variation.mixup.take().filter(|_| is_possible) else {
             return false;
         };
         self.streams.stream("mixup").shuffle(&mut nodes);

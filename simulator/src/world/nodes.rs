@@ -13,7 +13,7 @@ use crate::boundary_bugs::Mutation;
 use crate::disk::{CrashMode, Reserve, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::network::{Packet, Payload};
-use crate::options::{MachineKind, Options, Variation};
+use crate::options::{MachineKind, Options};
 use crate::oracle::{Look, isolation, show_group};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
@@ -64,12 +64,12 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(id: u8, options: &Options, variation: &Variation, streams: &Streams) -> Self {
+    pub(crate) fn new(id: u8, options: &Options, streams: &Streams) -> Self {
         let number = u64::from(id);
         let mut phase = streams.numbered("phase", number);
         let mut disk = VirtualDisk::new(options.disk, streams.numbered("disk", number));
-        disk.set_speed(variation.disk_speed);
-        disk.compresses = variation.has_compression;
+        disk.set_speed(options.variation.disk_speed);
+        disk.compresses = options.variation.has_compression;
         if options.machine == MachineKind::Planes {
             disk.reserve = Reserve::WHOLE;
         }

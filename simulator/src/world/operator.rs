@@ -8,7 +8,7 @@ use biplane_server::core::boot::{self, Order, OrderKind};
 use super::World;
 use super::copies::Restoring;
 use crate::disk::{BootDisk, CrashMode};
-use crate::options::{MachineKind, Options, Variation};
+use crate::options::{MachineKind, Options};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::time::{Nanos, SECOND};
@@ -35,7 +35,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(options: &Options, variation: &Variation, streams: &Streams) -> Self {
+    pub(super) fn new(options: &Options, streams: &Streams) -> Self {
         use Procedure::{KillAndReplaceDisk, Restart, StopAndReplaceDisk, StopAndRestoreCopy};
         // Readiness cannot know that a disk has dropped the other copy of a record.
         let faults = options.faults;
@@ -45,10 +45,11 @@ impl Operator {
             .or(faults.misdirect)
             .or(faults.lost_write);
         Self {
-            procedures: if variation.has_operator && options.machine == MachineKind::Planes {
+            procedures: if options.variation.has_operator && options.machine == MachineKind::Planes
+            {
                 if options.replicas < 3 || loses_records.is_some() {
                     &[Restart]
-                } else if variation.has_recovery {
+                } else if options.variation.has_recovery {
                     &[Restart, KillAndReplaceDisk, StopAndRestoreCopy]
                 } else {
                     &[Restart, StopAndReplaceDisk, KillAndReplaceDisk]
@@ -119,7 +120,7 @@ impl World {
             _ => {
                 self.counters.add("operator: disks replaced", 1);
                 let is_mistaken =
-                    self.variation.has_node_faults && self.operator.prng.chance(500_000);
+                    self.options.variation.has_node_faults && self.operator.prng.chance(500_000);
                 self.nodes[usize::from(node)].slip = is_mistaken.then_some(Slip::RootPassword);
                 self.wipe(node);
             }

@@ -155,7 +155,7 @@ impl World {
         let count = self.options.replicas;
         let node = self.fault_prng.below(count.into()) as u8;
         let has_order =
-            self.variation.has_recovery && count >= 3 && self.fault_prng.chance(600_000);
+            self.options.variation.has_recovery && count >= 3 && self.fault_prng.chance(600_000);
         match self.fault_prng.below(7) {
             _ if has_order => self.recover_at_rest(node),
             0 if self.may_wipe(node) => {

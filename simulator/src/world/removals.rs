@@ -6,7 +6,7 @@ use biplane_vsr::TransferStage;
 use biplane_wire::GroupId;
 
 use super::World;
-use crate::options::{Options, Variation};
+use crate::options::Options;
 use crate::oracle::removals::{Scale, first_unread};
 use crate::oracle::{Violation, durable, show_group};
 use crate::planes::TINY_SCALE;
@@ -16,8 +16,8 @@ const PREPARE_LOG: &str = "prepares.wal";
 /// The longest expiry for which the end of a run waits.
 const AWAITED_EXPIRY: Nanos = 10 * SECOND;
 
-pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
-    let are_clocks_right = options.clock_severity == 0 && !variation.has_node_faults;
+pub(super) fn scale(options: &Options) -> Scale {
+    let are_clocks_right = options.clock_severity == 0 && !options.variation.has_node_faults;
     Scale {
         size_divisor: if options.tiny_limits { TINY_SCALE } else { 1 },
         clock_slack: if are_clocks_right {

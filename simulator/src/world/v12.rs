@@ -12,7 +12,7 @@ use biplane_wire::{ClientId, v12};
 use self::judge::Judge;
 use super::arrival::Arrival;
 use super::{Event, Phase, World};
-use crate::options::{MachineKind, Options, Variation};
+use crate::options::{MachineKind, Options};
 use crate::oracle::v12::sessions::keys;
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
@@ -58,15 +58,15 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(options: &Options, variation: &Variation, streams: &Streams) -> Self {
+    pub(super) fn new(options: &Options, streams: &Streams) -> Self {
         let count = if options.machine == MachineKind::Planes {
-            variation.v12_clients
+            options.variation.v12_clients
         } else {
             0
         };
         let client = |index| {
             let prng = streams.numbered("client", index as u64);
-            (index, Client::new(index, options, variation, prng))
+            (index, Client::new(index, options, prng))
         };
         Self {
             all: (options.clients as usize..)
@@ -74,7 +74,7 @@ impl Clients {
                 .map(client)
                 .collect(),
             prng: streams.stream("links"),
-            fault_parts: variation.link_fault_parts,
+            fault_parts: options.variation.link_fault_parts,
             connections: BTreeMap::new(),
             judge: Judge::default(),
         }

@@ -340,7 +340,7 @@ impl World {
                 let is_back = self.losses.lost(key, header.frame.checksum()).is_some();
                 self.losses.committed(key, header);
                 let repeats = self.oracles.messages.committed(key, message, fresh)?;
-                if self.variation.has_cipher && is_stored_plain(message) {
+                if self.options.variation.has_cipher && is_stored_plain(message) {
                     let text = format!("op {op} stores a message without encryption");
                     return Err(Violation::new("O6 offsets", key.group, text));
                 }

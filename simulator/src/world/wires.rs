@@ -6,7 +6,7 @@ use biplane_server::core::network::Queued;
 use biplane_wire::{Message, ReplicaId};
 
 use super::{Event, World};
-use crate::options::{MachineKind, Options, Variation};
+use crate::options::{MachineKind, Options};
 use crate::time::{Nanos, TICK};
 use crate::wire::{Passage, Shape, Wire};
 
@@ -29,16 +29,17 @@ pub(super) struct Wires {
 }
 
 impl Wires {
-    pub(super) fn new(options: &Options, variation: &Variation) -> Self {
+    pub(super) fn new(options: &Options) -> Self {
         let mut wires = Self {
-            queue_bytes_max: crate::planes::shares(variation).to_peer,
+            queue_bytes_max: crate::planes::shares(&options.variation).to_peer,
             ..Self::default()
         };
         let has_connections = options.machine == MachineKind::Planes && !options.network.datagram;
-        if let Some(rate) = variation.link_rate.filter(|_| has_connections) {
+        if let Some(rate) = options.variation.link_rate.filter(|_| has_connections) {
             for from in 0..options.replicas {
                 for to in (0..options.replicas).filter(|to| *to != from) {
-                    let slowdown = variation
+                    let slowdown = options
+                        .variation
                         .narrow
                         .map_or(1, |narrow| narrow.slowdown((from, to)));
                     let mut shape = Shape::new((rate / slowdown).max(rate.min(NARROW_RATE_MIN)), 0);
