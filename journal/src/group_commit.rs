@@ -267,7 +267,6 @@ impl GroupCommit {
     /// Keeps the writes that only the redo files have below about `bytes`. No log can be removed,
     /// and after a crash none can be written, until they are in place. So a host limits them to the
     /// space that it has left on a full disk. Call this before the first [`Self::submit`].
-    #[doc(hidden)]
     pub fn limit_deferred_bytes(&mut self, bytes: u64) {
         // Two epochs may be unretired, and each must hold any write that is gathered.
         self.entry_bytes_max = (bytes / 2).max(2 * SMALL_BYTES);

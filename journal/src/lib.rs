@@ -78,7 +78,6 @@ mod blocking_disk;
 mod buffer;
 mod disk;
 // Public only so that the simulator can share it.
-#[doc(hidden)]
 pub mod disk_model;
 mod group_commit;
 mod memory_disk;
@@ -86,7 +85,6 @@ mod path;
 mod record;
 mod recovery;
 // Public only so that the planes and the server can share it.
-#[doc(hidden)]
 pub mod retry;
 mod scan;
 mod snapshot_file;
@@ -108,7 +106,6 @@ pub use group_commit::{
     ReplayError, ReplayedView,
 };
 // Public only so that the partition plane can share them.
-#[doc(hidden)]
 pub use group_commit::{MirrorContent, Mirrors};
 pub use memory_disk::{Fate, Fault, MemoryDisk, SECTOR_BYTES, Unsynced, UnsyncedKind};
 pub use path::{DiskPath, NAME_BYTES_MAX, PATH_BYTES_MAX, PathError};

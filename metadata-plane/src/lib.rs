@@ -171,7 +171,6 @@ pub use plane::{
     OpenError, RECOVERY_MARK, RESTORED_MARK, RecordedLogin, RootUser, Start, Status, Tick, Timers,
     TokenMark, find_damage,
 };
-#[doc(hidden)]
 pub use state::logouts::HttpLogout;
 
 #[cfg(doctest)]

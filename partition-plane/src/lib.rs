@@ -293,7 +293,7 @@ mod plane;
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::{DurabilityChange, Log};
-pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};
+pub use config::options::{GroupSelection, Loss, LossCause, RecoveryOptions, ScrubTotals};
 pub use config::spec::{Config, GroupSpec};
 pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
@@ -304,7 +304,6 @@ pub use format::{
     batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, restore_jump,
     segments, status,
 };
-#[doc(hidden)]
 pub use group::QueueUse;
 pub use group::export::{Extent, Standing, SyncProgress};
 pub use group::preconditions::Prospect;

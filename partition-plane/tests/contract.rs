@@ -3,7 +3,7 @@
 
 use biplane_journal::{DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{
-    DurabilityPolicy, ForceLead, Input, Limits, Log, PartitionPlane, Strategy, TopicOptions,
+    DurabilityPolicy, GroupSelection, Input, Limits, Log, PartitionPlane, Strategy, TopicOptions,
 };
 use biplane_vsr::Unready;
 
@@ -304,7 +304,7 @@ fn a_majority_without_a_trace_of_a_log_waits_unless_its_hosts_vouch_for_their_di
             world.tick(20 * SECOND_TICKS);
             assert_eq!(unready(&mut world, 0), [Unready::QuorumLost]);
             world.crash(2, false);
-            world.nodes[2].options.force_lead = ForceLead::All;
+            world.nodes[2].options.force_lead = GroupSelection::All;
             world.boot(2);
             world.expect_jump_before(0);
         }

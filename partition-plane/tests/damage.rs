@@ -9,8 +9,8 @@ use biplane_journal::{
 };
 use biplane_partition_plane::recovery::{self, NodeIdentity};
 use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, ForceLead, Input, Limits, LossCause, PartitionPlane, Strategy,
-    TopicOptions, status,
+    ConsumerKey, DurabilityPolicy, GroupSelection, Input, Limits, LossCause, PartitionPlane,
+    Strategy, TopicOptions, status,
 };
 use biplane_vsr::Unready;
 use biplane_wire::ReplicaId;
@@ -91,7 +91,7 @@ fn start(world: &mut World) {
         if world.nodes[at].plane.is_none() {
             world.boot(at);
             world.nodes[at].options.stopped_cleanly = false;
-            world.nodes[at].options.accept_damage = ForceLead::None;
+            world.nodes[at].options.accept_damage = GroupSelection::None;
         }
     }
     world.settle();
@@ -217,7 +217,7 @@ fn on_a_single_node_damage_costs_only_its_offsets_and_only_once_it_is_accepted()
         assert!(unready(&world, 0).is_some(), "a restart remembers it");
 
         stop(&mut world);
-        world.nodes[0].options.accept_damage = ForceLead::All;
+        world.nodes[0].options.accept_damage = GroupSelection::All;
         start_until(&mut world, None);
         assert_eq!(losses(&mut world, 0), [LossCause::DamageAccepted]);
         if let Harm::Flip(at) = what {
@@ -325,7 +325,7 @@ fn a_loss_is_accepted_on_one_node_and_the_gap_reaches_the_others_and_a_new_disk(
     (0..3).for_each(|at| assert_eq!(damaged_offsets(&world, at), [Range { start: 14, end: 15 }]));
     assert_eq!(world.send(&[text(COUNT)]), COUNT);
     stop_one(&mut world, 1);
-    world.nodes[1].options.accept_damage = ForceLead::Groups([group()].into());
+    world.nodes[1].options.accept_damage = GroupSelection::Groups([group()].into());
     start_until(&mut world, None);
     world.crash(2, false);
     (world.nodes[2].disk, world.nodes[2].refilled_revision) = (MemoryDisk::new(), 7);

@@ -2,7 +2,7 @@
 //! whatever the policy is, and whatever it has missed.
 
 use biplane_journal::DiskOp;
-use biplane_partition_plane::{DurabilityPolicy, ForceLead, Input, LossCause};
+use biplane_partition_plane::{DurabilityPolicy, GroupSelection, Input, LossCause};
 use biplane_vsr::Unready;
 use biplane_wire::Command;
 
@@ -29,7 +29,7 @@ fn lose_majority(world: &mut World, stopped_cleanly: bool) {
         world.tick(10);
     }
     world.crash(SURVIVOR, false);
-    world.nodes[SURVIVOR].options.force_lead = ForceLead::All;
+    world.nodes[SURVIVOR].options.force_lead = GroupSelection::All;
     world.nodes[SURVIVOR].options.stopped_cleanly = stopped_cleanly;
     world.boot(SURVIVOR);
     world.nodes[SURVIVOR].options.stopped_cleanly = false;
@@ -102,7 +102,7 @@ fn a_logged_jump_survives_a_crash_at_each_write_of_the_segments() {
             }
             (0..3).for_each(|at| world.crash(at, loses_power));
             world.forget_held(SURVIVOR);
-            world.nodes[SURVIVOR].options.force_lead = ForceLead::None;
+            world.nodes[SURVIVOR].options.force_lead = GroupSelection::None;
             (0..3).for_each(|at| world.boot(at));
             send(&mut world, kept + 2..kept + 3);
             world.converge(1_000);

@@ -51,7 +51,7 @@ pub(crate) fn start_as(
     for node in 0..3 {
         world.crash(node, false);
         world.nodes[node].options.hold_ticks = 100_000;
-        world.nodes[node].options.tail_crowd = 0;
+        world.nodes[node].options.tail_log_partitions_min = 0;
         adjust(&mut world.nodes[node].options);
     }
     (0..3).for_each(|node| world.boot(node));
@@ -268,7 +268,7 @@ fn a_large_batch_takes_the_held_ones_with_it() {
 #[test]
 fn the_offset_files_of_many_consumers_count_as_holders() {
     let mut world = start(Limits::default(), TopicOptions::default(), |options| {
-        options.holders_max = 3
+        options.deferring_partitions_max = 3
     });
     let primary = world.primary().unwrap();
     let mut number = 0;
@@ -307,7 +307,7 @@ fn held_offsets_do_not_fill_the_prepare_log() {
 fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
     let mut world = start(Limits::tiny(), TopicOptions::default(), |options| {
         options.hold_ticks = 320;
-        options.holders_max = 3;
+        options.deferring_partitions_max = 3;
     });
     let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
     let sibling = |group| GroupSpec {
@@ -334,7 +334,7 @@ fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
 #[test]
 fn a_host_with_a_slow_disk_lowers_the_number_of_holders() {
     let mut world = start(Limits::tiny(), TopicOptions::default(), |_| {});
-    world.nodes[0].conditions.holders_max = 2;
+    world.nodes[0].conditions.deferring_partitions_max = 2;
     let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
     let sibling = |group| GroupSpec {
         group,
@@ -367,7 +367,7 @@ fn slow_syncs_limit_files_and_not_bytes() {
         flushed(world)
     };
     (10..13).for_each(|consumer| _ = store(&mut world, consumer));
-    world.nodes[0].conditions.holders_max = 1;
+    world.nodes[0].conditions.deferring_partitions_max = 1;
     world.tick(1);
     for _ in 0..8 {
         world.send(&[vec![1; 8 << 10]]);

@@ -2,8 +2,8 @@
 
 use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, MemoryDisk, QueueId};
 use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, ForceLead, Input, Limits, LossCause, REGISTRY_FILE, Strategy,
-    TopicOptions, status,
+    ConsumerKey, DurabilityPolicy, GroupSelection, Input, Limits, LossCause, REGISTRY_FILE,
+    Strategy, TopicOptions, status,
 };
 use biplane_vsr::Unready;
 use biplane_wire::Command;
@@ -315,7 +315,7 @@ fn single_node_refuses_a_missing_directory_and_then_reuses_no_offset() {
         let mut last = 9;
         for _ in 0..2 {
             lose_directory(&mut world, 0);
-            world.nodes[0].options.force_lead = ForceLead::None;
+            world.nodes[0].options.force_lead = GroupSelection::None;
             world.boot(0);
             world.tick(100);
             assert_eq!(unready(&world, 0), Some(Unready::DirectoryMissing));
@@ -328,7 +328,7 @@ fn single_node_refuses_a_missing_directory_and_then_reuses_no_offset() {
                     .is_empty()
             );
             world.crash(0, false);
-            world.nodes[0].options.force_lead = ForceLead::Groups([group()].into());
+            world.nodes[0].options.force_lead = GroupSelection::Groups([group()].into());
             world.boot(0);
             assert_eq!(losses(&mut world), [LossCause::DirectoryLost]);
             let offset = world.send(&[text(0)]);

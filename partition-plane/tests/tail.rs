@@ -117,7 +117,7 @@ fn the_log_needs_a_host_that_opts_in_and_the_feature() {
 #[test]
 fn sixteen_quiet_partitions_share_the_log_and_fifteen_do_not() {
     let mut world = start(|options| {
-        options.tail_crowd = RecoveryOptions::default().tail_crowd;
+        options.tail_log_partitions_min = RecoveryOptions::default().tail_log_partitions_min;
         options.sync_delay_ticks = 10_000;
     });
     add_siblings(&mut world, 10..24);

@@ -303,7 +303,7 @@ impl Core {
         conditions.is_disk_full = self.is_disk_full;
         self.space.report(&mut conditions);
         // These limit the partitions that defer flushes, and the growth of the write backlog.
-        conditions.holders_max = self.backlog.deferrals_max(self.policy.stop_ticks);
+        conditions.deferring_partitions_max = self.backlog.deferrals_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));

@@ -446,7 +446,6 @@ pub trait Machine {
     }
 
     /// The id of the `biplane freeze` that it knows to be complete.
-    #[doc(hidden)]
     fn completed_freeze(&self) -> Option<String> {
         None
     }
@@ -477,7 +476,6 @@ pub trait Machine {
     }
 
     /// Gives access to the concrete type of the machine.
-    #[doc(hidden)]
     fn as_any(&mut self) -> Option<&mut dyn std::any::Any> {
         None
     }

@@ -12,7 +12,6 @@ use biplane_server::core::boot::OrderKind;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 
-#[doc(hidden)]
 pub use self::folders::Entries;
 use crate::disk::{CrashMode, FolderSlip, Stall};
 use crate::machine::{Answer, Call, Machine};

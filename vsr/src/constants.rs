@@ -40,7 +40,6 @@ pub const TICK_MICROS: u64 = TICK_MILLIS * 1_000;
 /// # Panics
 ///
 /// If `millis` is not a whole number of ticks. In a constant, that is a compile error.
-#[doc(hidden)]
 #[must_use]
 pub const fn ticks_from_millis(millis: u64) -> u64 {
     assert!(millis.is_multiple_of(TICK_MILLIS));
@@ -48,7 +47,6 @@ pub const fn ticks_from_millis(millis: u64) -> u64 {
 }
 
 /// Converts seconds to ticks.
-#[doc(hidden)]
 #[must_use]
 pub const fn ticks_from_secs(secs: u64) -> u64 {
     ticks_from_millis(secs * 1_000)

@@ -51,7 +51,6 @@ mod message;
 pub mod meter;
 mod operation;
 mod permissions;
-#[doc(hidden)]
 pub mod prefetch;
 pub mod prepare;
 mod primitive;

@@ -191,7 +191,6 @@ impl<F: Default> Tree<F> {
     /// # Errors
     ///
     /// No parent directory, or a file of that name.
-    #[doc(hidden)]
     pub fn create_dir(&mut self, path: &DiskPath) -> Result<(), DiskErrorKind> {
         if let Ok(id) = self.resolve(path) {
             return self.directory(id).map(drop);
@@ -211,7 +210,6 @@ impl<F: Default> Tree<F> {
 
     /// Whether a directory has this name.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_directory(&self, path: &DiskPath) -> bool {
         self.resolve(path).and_then(|id| self.directory(id)).is_ok()
     }

@@ -20,7 +20,6 @@ use crate::state::access::LoginTag;
 use crate::state::users::{ROOT_USER_ID, User, UserStatus};
 
 /// The credential with which a session has logged in, as the replicated state knows it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecordedLogin<'a> {
@@ -45,7 +44,6 @@ impl MetadataPlane {
     /// Like [`Input::Register`](crate::io::Input::Register), and records in the replicated state
     /// that the login has used `access_token`, or else a password. All replicas must know such
     /// records.
-    #[doc(hidden)]
     pub fn register_with(
         &mut self,
         access_token: Option<TokenMark>,
@@ -65,7 +63,6 @@ impl MetadataPlane {
     }
 
     /// Returns the credential of the session with this client id and epoch.
-    #[doc(hidden)]
     pub fn recorded_login(&self, client: ClientId, epoch: u64) -> RecordedLogin<'_> {
         let Some(login) = self.state().access.login(client, epoch) else {
             return RecordedLogin::Unknown;
@@ -78,7 +75,6 @@ impl MetadataPlane {
 
     /// Whether a session must be refused and logged out: since its login, its user has been
     /// deactivated or has had all access ended, or its recorded token has been deleted.
-    #[doc(hidden)]
     pub fn has_lost_access(&self, user_id: u32, client: ClientId, epoch: u64) -> bool {
         let records = &self.state().access;
         let revoked = records.login(client, epoch).filter(|it| it.is_revoked);
@@ -91,7 +87,6 @@ impl MetadataPlane {
     /// Returns the body of the `UpdateUser` request that ends all sessions and tokens of `user`.
     /// The host must have checked the caller's permission, because the tokens are deleted before
     /// the op is applied.
-    #[doc(hidden)]
     pub fn end_access_body(&self, user: &User) -> Vec<u8> {
         self.raise_generation(user, None)
     }
@@ -146,32 +141,27 @@ impl MetadataPlane {
     }
 
     /// Returns the op at which a user's password last changed, or 0 if no change is recorded.
-    #[doc(hidden)]
     pub fn password_op(&self, user_id: u32) -> u64 {
         self.state().access.password_op(user_id).unwrap_or(0)
     }
 
     /// Returns the second in which a user's password last changed, if that is recorded.
-    #[doc(hidden)]
     pub fn password_time(&self, user_id: u32) -> Option<u64> {
         self.state().access.password_time(user_id)
     }
 
     /// Whether a user who has been deleted is known to have had this id.
-    #[doc(hidden)]
     pub fn is_user_id_reused(&self, user_id: u32) -> bool {
         self.state().access.was_deleted(user_id)
     }
 
     /// Whether a login of the HTTP API is known to have logged out.
-    #[doc(hidden)]
     pub fn has_logged_out(&self, user_id: u32, login: u64) -> bool {
         let logouts = self.state().access.logouts(user_id);
         logouts.is_some_and(|it| it.contains(login))
     }
 
     /// Whether the logout of a token that expires at this second may have been forgotten.
-    #[doc(hidden)]
     pub fn may_have_logged_out(&self, user_id: u32, expires: u64) -> bool {
         let logouts = self.state().access.logouts(user_id);
         logouts.is_some_and(|it| it.may_have_dropped(expires))
@@ -179,13 +169,11 @@ impl MetadataPlane {
 
     /// Whether a change of root's password is recorded. Only replicas of this release or a later
     /// one record it.
-    #[doc(hidden)]
     pub fn has_root_password_changed(&self) -> bool {
         self.state().access.password_op(ROOT_USER_ID).is_some()
     }
 
     /// Whether root is inactive, and has been so since before its password last changed.
-    #[doc(hidden)]
     pub fn was_root_inactive_at_password_change(&self) -> bool {
         let (records, users) = (&self.state().access, self.state().users().by_id());
         let root = users.get(&ROOT_USER_ID);
@@ -195,7 +183,6 @@ impl MetadataPlane {
 
     /// Proposes the next op towards ending the sessions and tokens of an inactive root, and
     /// activating it. The host repeats the call until root is active.
-    #[doc(hidden)]
     pub fn reactivate_root(&mut self, out: &mut Vec<Output>) {
         if !self.may_propose_next() {
             return;

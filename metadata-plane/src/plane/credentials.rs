@@ -28,7 +28,6 @@ const GRACE_TICKS: u64 = ticks_from_secs(5);
 
 /// A reference to one access token, which a session keeps to remember its login. It is equal on all
 /// replicas, and does not reveal the token.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TokenMark {
@@ -130,7 +129,6 @@ impl MetadataPlane {
     }
 
     /// Returns the name of a token that exists, or whose removal is remembered.
-    #[doc(hidden)]
     pub fn token_name(&self, owner: u32, token_ref: TokenMark) -> Option<&str> {
         let removed = || Some(self.removed_tokens.by_id.get(&token_ref.id)?.name.as_str());
         self.stored_token(owner, token_ref)
@@ -140,7 +138,6 @@ impl MetadataPlane {
 
     /// Returns the owner of the token with this hash and a reference to it, if it exists or its
     /// removal is remembered.
-    #[doc(hidden)]
     pub fn trace_token(&self, hash: &str) -> Option<(u32, TokenMark)> {
         if let Some((owner, token)) = self.state().users().token_by_hash(hash) {
             return Some((owner, TokenMark::of(token)));
@@ -155,7 +152,6 @@ impl MetadataPlane {
     /// Whether a session that logged in with this token must end. `is_own` recognises the session's
     /// own client id. A token that is gone for an unknown reason counts as deleted until its
     /// expiry.
-    #[doc(hidden)]
     pub fn is_token_revoked(
         &self,
         owner: u32,
@@ -173,7 +169,6 @@ impl MetadataPlane {
 
     /// Whether a credential that was made from this token is still valid. Unlike a session, it ends
     /// at the token's expiry. `is_own` recognises the client id of its own session.
-    #[doc(hidden)]
     pub fn is_token_valid(
         &self,
         owner: u32,
@@ -207,7 +202,6 @@ impl MetadataPlane {
 
     /// Whether a user's name, id or permissions may differ by the time that a request submitted now
     /// is applied.
-    #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
         !self.queued_requests.is_empty()
             || self.is_in_flight(super::request_queue::changes_permissions)
@@ -230,7 +224,6 @@ impl MetadataPlane {
 
     /// Proposes `new` as the hash of root's password, if this replica is the primary and the
     /// current hash is `old`. The host repeats the call until the state has another hash.
-    #[doc(hidden)]
     pub fn reset_root_password(&mut self, old: &str, new: &str, out: &mut Vec<Output>) {
         if !self.may_propose_next() {
             return;

@@ -25,7 +25,6 @@ pub(super) const REBALANCE_CLIENT: ClientId = ClientId(u128::MAX - 1);
 impl MetadataPlane {
     /// Returns the consumer groups whose assignment will stay uneven, each with the partitions that
     /// [`Self::even_out`] would move.
-    #[doc(hidden)]
     pub fn uneven_groups(&self) -> Vec<(GroupAddress, Vec<u32>)> {
         let state = &self.state_machine.state;
         let groups = state.members().flat_map(|it| state.memberships_of(it));
@@ -40,7 +39,6 @@ impl MetadataPlane {
     }
 
     /// Whether the placeholder has joined a group, and not left yet.
-    #[doc(hidden)]
     pub fn is_evening_out(&self) -> bool {
         self.state_machine
             .state
@@ -51,7 +49,6 @@ impl MetadataPlane {
 
     /// Reassigns the partitions of an uneven group. Does nothing unless this replica is a caught-up
     /// primary. The host may repeat the call.
-    #[doc(hidden)]
     pub fn even_out(&mut self, address: GroupAddress, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {
             return;
@@ -110,7 +107,6 @@ impl MetadataPlane {
     /// applied op. The host needs a recent one, because it derives from it the view numbers that it
     /// tells 0.12 clients. Does nothing unless this replica is a caught-up primary with no op in
     /// flight.
-    #[doc(hidden)]
     pub fn renew_timestamp(&mut self, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {
             return;

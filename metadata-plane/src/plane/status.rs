@@ -132,7 +132,6 @@ impl MetadataPlane {
     }
 
     /// The timestamp of the last op that this replica has applied itself, or 0.
-    #[doc(hidden)]
     pub fn applied_timestamp(&self) -> u64 {
         self.state_machine.applied_timestamp
     }

@@ -15,7 +15,6 @@ const MARKER: u128 = 0x6c6f_676f;
 const PER_USER_MAX: usize = 4096;
 
 /// The end of one login of the HTTP API.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpLogout {
     /// The login's id, which all its tokens have.

@@ -64,7 +64,6 @@ pub struct User {
 impl User {
     /// Returns when all of the user's access was last ended, in microseconds since the Unix epoch,
     /// or 0. The value rises with each such request.
-    #[doc(hidden)]
     pub fn access_generation(&self) -> u64 {
         let stored = self.options.entries().get(ACCESS_GENERATION_KEY);
         let bytes = stored.and_then(|it| it.value.as_slice().try_into().ok());

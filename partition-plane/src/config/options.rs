@@ -33,10 +33,10 @@ pub struct RecoveryOptions {
     /// Encrypts what clients send, and decrypts what they poll.
     pub cipher: Option<SharedCipher>,
     /// The groups that an operator has told this node to lead.
-    pub force_lead: ForceLead,
+    pub force_lead: GroupSelection,
     /// The groups in which an operator accepts the loss of damaged data that no connected replica
     /// can repair.
-    pub accept_damage: ForceLead,
+    pub accept_damage: GroupSelection,
     /// Identifies the operating system's page cache for the data folder. If the next start gets the
     /// same number, the machine has not rebooted, and the unsynced writes of a killed process have
     /// survived. So it must change whenever they may have been lost. 0 means unknown.
@@ -66,23 +66,18 @@ pub struct RecoveryOptions {
     /// they go, and segments of the default size roll at an eighth of it.
     pub compresses: bool,
     /// The segment size that counts as the default one for those rolls. A simulation lowers it.
-    #[doc(hidden)]
     pub default_segment_size: u64,
     /// The free space that each plain byte needs until it is compressed: its own, and at most as
     /// much for the copy. A simulation raises it, so that space is short.
-    #[doc(hidden)]
     pub space_claim_factor: u64,
-    /// The most partitions that may have deferred ("held") ops at a time. All other limits on
-    /// deferred ops derive from it, so a simulation lowers it to reach them.
-    #[doc(hidden)]
-    pub holders_max: usize,
-    /// The number of partitions with small writes (the "crowd") at which the tail log comes into
-    /// use. A simulation lowers it.
-    #[doc(hidden)]
-    pub tail_crowd: usize,
+    /// The most partitions that may have deferred ops at a time. All other limits on deferred ops
+    /// derive from it, so a simulation lowers it to reach them.
+    pub deferring_partitions_max: usize,
+    /// The number of partitions with small writes at which the tail log comes into use. A
+    /// simulation lowers it.
+    pub tail_log_partitions_min: usize,
     /// The length of an offset jump, which a simulation lowers. It must be the same on all replicas
     /// at all times, and no batch may have more messages.
-    #[doc(hidden)]
     pub jump_lease: u64,
     /// Whether this start has found the tail log damaged. The plane sets it for each recovery.
     pub(crate) is_tail_log_damaged: bool,
@@ -98,8 +93,8 @@ impl Default for RecoveryOptions {
             sync_delay_ticks: ticks_from_secs(5),
             stopped_cleanly: false,
             cipher: None,
-            force_lead: ForceLead::None,
-            accept_damage: ForceLead::None,
+            force_lead: GroupSelection::None,
+            accept_damage: GroupSelection::None,
             page_cache_id: 0,
             offset_lease: 1 << 16,
             scrub_bytes_per_second: 8 << 20,
@@ -110,8 +105,8 @@ impl Default for RecoveryOptions {
             compresses: false,
             default_segment_size: super::limits::TopicOptions::default().segment_size,
             space_claim_factor: 2,
-            holders_max: DEFERRING_PARTITIONS_MAX,
-            tail_crowd: TAIL_LOG_PARTITIONS_MIN,
+            deferring_partitions_max: DEFERRING_PARTITIONS_MAX,
+            tail_log_partitions_min: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,
             is_tail_log_damaged: false,
             commit_run_id: None,
@@ -140,7 +135,7 @@ pub struct ScrubTotals {
 /// start although their directories are missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum ForceLead {
+pub enum GroupSelection {
     /// No group.
     #[default]
     None,
@@ -150,7 +145,7 @@ pub enum ForceLead {
     Groups(BTreeSet<GroupId>),
 }
 
-impl ForceLead {
+impl GroupSelection {
     pub(crate) fn includes(&self, group: GroupId) -> bool {
         match self {
             Self::None => false,
@@ -199,7 +194,6 @@ pub enum LossCause {
 impl Loss {
     /// Returns the report for a damaged or missing file that all partitions share.
     #[must_use]
-    #[doc(hidden)]
     pub fn of_shared_file(path: &DiskPath) -> Self {
         Self {
             group: GroupId::METADATA,

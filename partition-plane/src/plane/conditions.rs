@@ -41,9 +41,9 @@ pub struct Conditions {
     pub compression_room: u64,
     /// How the node's other planes use the free space, from its [`SpaceTurns`](crate::SpaceTurns).
     pub space_share: SpaceShare,
-    /// The number of partitions of the node that may begin to defer flushes (*holders*). It should
-    /// be the number whose files a graceful stop can sync in time.
-    pub holders_max: usize,
+    /// The number of partitions of the node that may begin to defer flushes. It should be the
+    /// number whose files a graceful stop can sync in time.
+    pub deferring_partitions_max: usize,
     /// The host accepts no more writes, so those that [wait for queue
     /// capacity](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
@@ -81,11 +81,6 @@ pub struct Conditions {
     /// Every log that ran on this node before this start was created at or before this topology
     /// revision. Damage that the start found in the shared files cannot affect newer logs.
     pub past_revision: Option<u64>,
-    /// Whether a confirmed round of the read index also proves that the plane has been given every
-    /// committed purge. A group whose purge generation is higher than the plane was told then
-    /// lowers it, so that it does not skip the next purge.
-    #[doc(hidden)]
-    pub rounds_confirm_purges: bool,
     /// Whether a stop has put all shared commits in place. `SharedCommits::tick` sets it.
     pub(crate) are_commits_closed: bool,
 }
@@ -103,7 +98,7 @@ impl Conditions {
             is_compressor_busy: false,
             compression_room: 0,
             space_share: SpaceShare::default(),
-            holders_max: usize::MAX,
+            deferring_partitions_max: usize::MAX,
             is_closed: false,
             disk_grant: DiskGrant::default(),
             lacks_inodes: false,
@@ -116,7 +111,6 @@ impl Conditions {
             others_scrubbing: 0,
             host_surveys_topics: false,
             past_revision: None,
-            rounds_confirm_purges: false,
             are_commits_closed: false,
         }
     }
@@ -188,6 +182,10 @@ pub struct Features {
     /// The plane records which files must exist, so that a start notices a missing or shortened
     /// one. Builds up to 0.5.0 would leave those records stale, so this is off while the node may
     /// be downgraded to one. Existing records stay correct after a host turns this off again.
+    ///
+    /// Under [`Coordination::ByHost`] it also says that a confirmed round of the read index has
+    /// given the plane every committed purge. A group whose files name a later purge then lowers
+    /// its purge generation, so that it does not skip the next purge.
     pub file_records: bool,
     /// On a node without peers, small writes of `persisted` topics share their syncs, if the host
     /// has [`SharedCommits`](crate::SharedCommits). Builds up to 0.6.0 do not read its files, so

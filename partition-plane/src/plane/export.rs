@@ -58,14 +58,12 @@ impl PartitionPlane {
 
     /// Whether damaged files are all that keeps this replica from being ready, which means that it
     /// has its data and a primary.
-    #[doc(hidden)]
     pub fn is_only_damaged(&self, group: GroupId) -> bool {
         self.running(group).is_some_and(Group::is_only_damaged)
     }
 
     /// Writes and syncs all committed data without the usual delays, on a node that keeps running.
     /// [`Self::is_flushed`] says when all of it is synced.
-    #[doc(hidden)]
     pub fn sync_all(&mut self, out: &mut Outputs) {
         self.with_outputs(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {

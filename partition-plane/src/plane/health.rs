@@ -95,7 +95,6 @@ impl PartitionPlane {
 
     /// Sets the tick counter of a plane without groups, so that a simulation can start with the
     /// value that a real node has after years.
-    #[doc(hidden)]
     pub fn set_first_tick(&mut self, tick: u64) {
         self.cx.now = tick;
         self.schedule.take(tick);

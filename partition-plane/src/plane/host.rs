@@ -177,6 +177,7 @@ impl PartitionPlane {
     /// Copies the conditions into the context, and informs the groups that a change affects.
     fn apply_conditions(&mut self, conditions: &Conditions) {
         let features = conditions.features;
+        let is_by_host = matches!(conditions.coordination, Coordination::ByHost { .. });
         self.cx.retention.uses_drop_markers = features.retention_markers;
         if let Some(micros) = conditions.since_boot_micros {
             self.cx.retention.set_since_boot(micros);
@@ -197,12 +198,12 @@ impl PartitionPlane {
                 self.call_group(id, Group::close_commit_mark);
             }
         }
-        self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
+        self.cx.read_index.confirms_purges = features.file_records && is_by_host;
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.loss_detector.past_revision = conditions.past_revision;
         self.cx.is_closed_to_writes = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
-        if matches!(conditions.coordination, Coordination::ByHost { .. }) {
+        if is_by_host {
             self.cx.disk.renew_grant(conditions.disk_grant);
         }
         self.scrub.set_others_scrubbing(conditions.others_scrubbing);
@@ -213,7 +214,9 @@ impl PartitionPlane {
         self.apply_host_lead(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
         self.cx.disk.has_only_reserve = conditions.is_disk_full && conditions.disk_room == 0;
-        self.cx.deferrals.set_limit(conditions.holders_max);
+        self.cx
+            .deferrals
+            .set_limit(conditions.deferring_partitions_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };
         let disk = &mut self.cx.disk;

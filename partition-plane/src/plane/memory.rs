@@ -20,7 +20,6 @@ impl PartitionPlane {
     }
 
     /// Returns the counts of unanswered writes for each running group.
-    #[doc(hidden)]
     pub fn queue_uses(&self) -> impl Iterator<Item = (GroupId, QueueUse)> {
         self.slots
             .iter()

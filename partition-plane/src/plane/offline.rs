@@ -17,7 +17,6 @@ use biplane_wire::{
     xxh3,
 };
 
-#[doc(hidden)]
 pub use self::sealed::{SEGMENT_TABLE_FILE, SealedSegment, host_queue, sealed_segments};
 use crate::config::limits::{DurabilityPolicy, Limits};
 use crate::config::options::RecoveryOptions;
@@ -99,7 +98,6 @@ pub enum Lack {
 
 /// Whether a partition's folder may lack later ops that are in the tail log of the node that wrote
 /// it. That is never so after a clean stop. Folders record it only from feature level 4 on.
-#[doc(hidden)]
 pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView) -> bool {
     let path = group.unpack().map(|key| Paths::new(key).checkpoints());
     let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);
@@ -112,7 +110,6 @@ pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView)
 
 /// Whether a partition's folder may lack later commits that are in the redo files of the single
 /// node that wrote it. That is never so after a clean stop.
-#[doc(hidden)]
 pub fn uses_shared_commits(group: GroupId, view: &dyn DiskView) -> bool {
     let path = group.unpack().map(|key| Paths::new(key).end_file());
     let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);

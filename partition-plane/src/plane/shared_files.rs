@@ -20,7 +20,7 @@ use biplane_wire::{Op, View};
 
 use self::decision::{Decision, Facts, Folder, Registration, decide};
 use super::PartitionPlane;
-use crate::config::options::{ForceLead, Loss, LossCause};
+use crate::config::options::{GroupSelection, Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::segments;
 use crate::node::context::Context;
@@ -89,7 +89,7 @@ impl LossDetector {
         }
         // A single node has no peer that knows the views of dormant partitions, so it discards
         // their damaged file only on an operator's command.
-        if (cx.has_peers() || !matches!(cx.options.force_lead, ForceLead::None))
+        if (cx.has_peers() || !matches!(cx.options.force_lead, GroupSelection::None))
             && let Some(reason) = cx.files.dormant.discard_damage()
         {
             // The registry still shows which partitions had their views in this file.

@@ -117,7 +117,7 @@ pub(crate) fn new_world(count: usize, policy: DurabilityPolicy) -> World {
     end(&mut world, End::Kill);
     for node in &mut world.nodes {
         node.options.hold_ticks = 100_000;
-        node.options.tail_crowd = 0;
+        node.options.tail_log_partitions_min = 0;
     }
     start(&mut world);
     world

@@ -126,14 +126,14 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     options.offset_lease = variation.lease.unwrap_or(options.offset_lease);
     options.jump_lease = variation.jump.unwrap_or(options.jump_lease);
     if config.tiny_limits || variation.budget.is_some() {
-        options.holders_max = 2;
+        options.deferring_partitions_max = 2;
     }
     // The longest hold outlasts a run, so that only a need for the files ends it.
     let drawn_hold = [30, 300, 12_000][(config.seed % 3) as usize];
     options.hold_ticks = variation.hold_ticks.unwrap_or(drawn_hold);
     // Most runs have too few partitions for the tail log of a server.
     if variation.hold_ticks.is_some() || !config.seed.is_multiple_of(5) {
-        options.tail_crowd = 1;
+        options.tail_log_partitions_min = 1;
     }
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
 }

@@ -213,7 +213,6 @@ impl Replica {
     }
 
     /// Asks the CPU to load the allocations that the next op will touch.
-    #[doc(hidden)]
     pub fn prefetch(&self) {
         self.log.prefetch();
         prefetch::optional(self.in_memory.as_deref());

@@ -88,7 +88,6 @@ impl DiskRule {
     /// time. Otherwise one message to each of thousands of partitions would create minutes of work
     /// before the age of any data showed it. The [grant](Self::grant) then tells the groups to sync
     /// at once, so that producers do not wait for the sync delay beside an idle disk.
-    #[doc(hidden)]
     pub fn set_sync_rate(&mut self, per_second: u64) {
         let bound_micros = self.bounds.of_syncs().saturating_mul(TICK_MICROS);
         let syncs = per_second.saturating_mul(bound_micros) / 1_000_000;

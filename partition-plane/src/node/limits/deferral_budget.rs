@@ -61,7 +61,7 @@ pub(crate) struct DeferralBudget {
 impl DeferralBudget {
     /// Returns the budget of one of a node's `planes` (shards).
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
-        let count_max = (options.holders_max / planes).max(1);
+        let count_max = (options.deferring_partitions_max / planes).max(1);
         Self {
             deferral_ticks_max: options.hold_ticks,
             planes,

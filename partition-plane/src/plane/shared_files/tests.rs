@@ -12,7 +12,7 @@ use biplane_wire::{Op, View, xxh3};
 
 use super::{FolderCheck, LossDetector};
 use crate::config::limits::TopicOptions;
-use crate::config::options::ForceLead;
+use crate::config::options::GroupSelection;
 use crate::config::spec::GroupSpec;
 use crate::format::segments::Segment;
 use crate::format::tail_log;
@@ -65,7 +65,7 @@ fn spec(is_new: bool) -> GroupSpec {
 /// A node with its shared files, apart from the registry.
 fn node(choices: &mut Choices) -> Context {
     let (_, mut cx) = testing::partition(choices.one_of([1, 3]));
-    cx.options.force_lead = choices.one_of([ForceLead::None, ForceLead::All]);
+    cx.options.force_lead = choices.one_of([GroupSelection::None, GroupSelection::All]);
     let (has_dormant_row, is_dormant_damaged) =
         choices.one_of([(false, false), (true, false), (false, true)]);
     let mut disk = MemoryDisk::new();

@@ -205,9 +205,6 @@ impl Features {
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
         conditions.features.tail_log = self.has(Feature::TailLog);
         conditions.features.file_records = self.has(Feature::FileRecords);
-        // With `FileRecords`, a read index round also proves that the plane knows of every
-        // committed purge.
-        conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.shared_commits = self.has(Feature::SharedCommits);
         conditions.features.compression = self.has(Feature::Compression);
         conditions.features.large_prepares = self.has(Feature::LargePrepares);

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use biplane_partition_plane::ForceLead;
+use biplane_partition_plane::GroupSelection;
 use biplane_wire::GroupId;
 
 use super::folder::{self, FileError, Folder};
@@ -87,15 +87,14 @@ impl Order {
         self.all || self.groups.contains(&GroupId::METADATA)
     }
 
-    /// Returns the partitions that the command applies to. Both kinds of command use the type
-    /// `ForceLead` for such a set.
-    pub(super) fn partitions(&self) -> ForceLead {
+    /// Returns the partitions that the command applies to.
+    pub(super) fn partitions(&self) -> GroupSelection {
         let mut groups = self.groups.clone();
         groups.remove(&GroupId::METADATA);
         match (self.all, groups.is_empty()) {
-            (true, _) => ForceLead::All,
-            (false, true) => ForceLead::None,
-            (false, false) => ForceLead::Groups(groups),
+            (true, _) => GroupSelection::All,
+            (false, true) => GroupSelection::None,
+            (false, false) => GroupSelection::Groups(groups),
         }
     }
 

@@ -28,7 +28,7 @@ const FILE_TICKS_SHARE: u64 = 4;
 /// Returns the size of the log from which a file is rewritten once half of its bytes are covered.
 /// At twice this size the log is full.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
-    (options.holders_max * MEAN_DEFERRED_BYTES_MAX) as u64
+    (options.deferring_partitions_max * MEAN_DEFERRED_BYTES_MAX) as u64
 }
 
 /// The records of one plane's batch, which are tracked until they are synced.
@@ -291,7 +291,7 @@ impl Writer {
             .quiet_partitions
             .present
             .max(self.quiet_partitions.before)
-            >= cx.options.tail_crowd;
+            >= cx.options.tail_log_partitions_min;
         if cx.now < self.paused_until {
             Intake::Failed
         } else if has_enough_partitions && self.bytes() < 2 * usual_bytes(cx.options) {
