@@ -294,7 +294,7 @@ pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::{DurabilityChange, Log};
 pub use config::options::{GroupSelection, Loss, LossCause, RecoveryOptions, ScrubTotals};
-pub use config::spec::{Config, GroupSpec};
+pub use config::spec::Config;
 pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
 pub use format::payload_api::send_request;

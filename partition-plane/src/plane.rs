@@ -217,7 +217,6 @@ impl PartitionPlane {
             Input::Disk(done) => plane.on_disk(done),
             Input::Peer { replica, connected } => plane.on_link_change(replica, connected),
             Input::CloseGroup { group } => plane.close(group, None),
-            Input::UpdateGroup(spec) => plane.update_spec(spec),
             Input::Submit {
                 token,
                 group,

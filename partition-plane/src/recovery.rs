@@ -49,6 +49,7 @@ use self::purge::Data;
 pub use self::verify::verify;
 pub(crate) use self::verify::verify_found;
 use crate::config::limits::Limits;
+use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
@@ -63,14 +64,10 @@ const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.
 const RECORD_BYTES_MAX: u64 = 4096;
 
-/// Reads the folder of the partition that `spec` names. It blocks on the disk, and may run on any
+/// Reads the folder of the partition that `log` names. It blocks on the disk, and may run on any
 /// thread.
-pub fn recover(
-    node: NodeIdentity,
-    limits: &Limits,
-    spec: &GroupSpec,
-    disk: &dyn DiskView,
-) -> Recovered {
+pub fn recover(node: NodeIdentity, limits: &Limits, log: &Log, disk: &dyn DiskView) -> Recovered {
+    let spec = &log.spec(false);
     recover_with(
         node,
         (limits, &RecoveryOptions::default()),

@@ -7,12 +7,12 @@ use biplane_journal::{
     Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,
 };
 use biplane_partition_plane::{
-    DurabilityPolicy, GroupSpec, Input, Limits, PartitionPlane, RecoveryOptions, Strategy,
-    TopicOptions,
+    DurabilityPolicy, Input, Limits, PartitionPlane, RecoveryOptions, Strategy, TopicOptions,
 };
 use biplane_wire::GroupId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -457,7 +457,7 @@ fn with_partitions(count: u32) -> (World, Vec<GroupId>) {
     let groups = (10..10 + count).map(|id| GroupId::partition(1, 2, id).unwrap());
     let mut world = World::new(3, Limits::default(), spec(TopicOptions::default()), 1);
     world.tick(110);
-    let specs = groups.clone().map(|group| GroupSpec {
+    let specs = groups.clone().map(|group| Spec {
         group,
         ..spec(TopicOptions::default())
     });

@@ -1,8 +1,9 @@
 //! Three replicas: replicate, fail over, rejoin by repair and by state transfer.
 
-use biplane_partition_plane::{ConsumerKey, GroupSpec, Limits, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, Limits, TopicOptions};
 use biplane_wire::GroupId;
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -304,7 +305,7 @@ fn restart_of_all_keeps_what_any_replica_wrote_in_every_partition() {
         .map(|partition| GroupId::partition(1, 2, partition).unwrap())
         .collect();
     let mut world = world(3);
-    let specs = groups.iter().map(|&group| GroupSpec {
+    let specs = groups.iter().map(|&group| Spec {
         group,
         ..spec(TopicOptions::default())
     });

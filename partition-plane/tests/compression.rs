@@ -2,9 +2,10 @@
 //! bytes: state transfers, repairs, and the rolls that make segments compressible.
 
 use biplane_journal::{Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, MemoryDisk, QueueId};
-use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Limits, Log, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, Input, Limits, Log, TopicOptions};
 use biplane_wire::GroupId;
 
+use crate::support::host::Spec;
 use crate::support::space::CompressingDisk;
 use crate::support::world::World;
 use crate::support::{group, send_request_to, spec};
@@ -41,7 +42,7 @@ fn logs(world: &World, at: usize, group: GroupId) -> Vec<(DiskPath, Vec<u8>)> {
 
 fn started(options: TopicOptions, partitions: u32) -> World {
     let mut world = World::new(3, Limits::tiny(), spec(options.clone()), 1);
-    let sibling = |number| GroupSpec {
+    let sibling = |number| Spec {
         group: GroupId::partition(1, 2, 3 + number).unwrap(),
         ..spec(options.clone())
     };
@@ -370,7 +371,7 @@ fn a_primary_that_compresses_rolls_default_segments_at_an_eighth_on_all_replicas
         let mut world = started(TopicOptions::default(), 1);
         world.nodes[0].options.compresses = true;
         world.nodes[0].options.default_segment_size = 8 * SEGMENT;
-        let mut log = Log::from(world.spec.clone());
+        let mut log = world.spec.log();
         log.options.segment_size = 8 * SEGMENT;
         change(&mut world, &mut log);
         world.spec.options = log.options.clone();

@@ -5,12 +5,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{Disk, MemoryDisk};
-use biplane_partition_plane::{
-    Config, GroupSpec, Input, Limits, Output, PartitionPlane, TopicOptions,
-};
+use biplane_partition_plane::{Config, Input, Limits, Output, PartitionPlane, TopicOptions};
 use biplane_wire::{Command, GroupId, Message, ReplicaId, View, decode_replica};
 
 use crate::support;
+use crate::support::host::Spec;
 use crate::support::{WALL, host, send_request_to, spec};
 
 const GROUPS: u32 = 3_000;
@@ -37,8 +36,8 @@ struct Crowd {
     replies: BTreeMap<u64, u32>,
 }
 
-fn specs(is_new: bool) -> impl Iterator<Item = GroupSpec> {
-    (0..GROUPS).map(move |partition| GroupSpec {
+fn specs(is_new: bool) -> impl Iterator<Item = Spec> {
+    (0..GROUPS).map(move |partition| Spec {
         group: GroupId::partition(1, 2, partition).unwrap(),
         is_new,
         ..spec(TopicOptions::default())

@@ -241,7 +241,7 @@ fn identity(world: &World, at: usize) -> NodeIdentity {
 
 fn verify(world: &World, at: usize) -> Vec<biplane_partition_plane::Damage> {
     let (node, disk) = (identity(world, at), &world.nodes[at].disk);
-    recovery::verify(node, &world.limits, &world.spec, disk, &mut |_| {}).unwrap()
+    recovery::verify(node, &world.limits, &world.spec.log(), disk, &mut |_| {}).unwrap()
 }
 
 fn segments(world: &World, at: usize) -> Vec<Option<Vec<u8>>> {
@@ -552,7 +552,7 @@ fn a_start_reads_what_was_unsynced_and_a_poll_finds_its_place_afterwards() {
         world.converge(100);
         world.crash(0, false);
         let view = Counting(&world.nodes[0].disk, Cell::new(0));
-        recovery::recover(identity(&world, 0), &world.limits, &world.spec, &view);
+        recovery::recover(identity(&world, 0), &world.limits, &world.spec.log(), &view);
         // A replica also reads its checkpoints.
         let most = 10 * BATCH + if count == 1 { 6_000 } else { 16_000 };
         assert!(view.1.get() as u64 <= most, "{}", view.1.get());

@@ -3,11 +3,12 @@
 
 use biplane_journal::{Disk, DiskErrorKind, DiskPath, DiskVerb, DiskView, Fault, MemoryDisk};
 use biplane_partition_plane::{
-    DurabilityPolicy, GroupSpec, Input, Limits, Output, PartitionPlane, Strategy, TopicOptions,
+    DurabilityPolicy, Input, Limits, Output, PartitionPlane, Strategy, TopicOptions,
 };
 use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaId, View};
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -240,7 +241,7 @@ fn cut_first_write(options: TopicOptions) {
         let mut disk = std::mem::replace(&mut single.disk, MemoryDisk::new());
         disk.crash_losing_all();
         let mut again = Single::with_disk(Limits::tiny(), disk);
-        again.open(GroupSpec {
+        again.open(Spec {
             is_new: false,
             ..spec(options.clone())
         });
@@ -328,7 +329,7 @@ fn a_file_that_cannot_be_believed_keeps_its_partitions_shut() {
     single.disk.flip(&path(LINES), 50, 1);
     let before = single.disk.get(&path(LINES)).unwrap();
     single.crash(Limits::tiny());
-    single.open(GroupSpec {
+    single.open(Spec {
         is_new: false,
         ..spec(TopicOptions::default())
     });
@@ -336,7 +337,7 @@ fn a_file_that_cannot_be_believed_keeps_its_partitions_shut() {
     assert_eq!(single.send(0x77, 1, &[b"no".to_vec()]).status(), 58);
     assert!(single.plane.status(group()).is_none());
     // What is created from now on has files from the start.
-    let other = GroupSpec {
+    let other = Spec {
         group: GroupId::partition(1, 2, 4).unwrap(),
         created_revision: 8,
         ..spec(TopicOptions::default())
@@ -362,14 +363,14 @@ fn a_line_of_an_earlier_partition_says_nothing_about_the_next() {
     single.tick(5);
     assert!(single.plane.status(group()).is_none());
     assert!(!has_folder(&single.disk));
-    single.open(GroupSpec {
+    single.open(Spec {
         created_revision: 9,
         created_view: View(4),
         ..spec(TopicOptions::default())
     });
     assert_eq!(single.plane.status(group()).unwrap().view, View(4));
     single.crash(Limits::tiny());
-    single.open(GroupSpec {
+    single.open(Spec {
         created_revision: 9,
         created_view: View(4),
         is_new: false,
@@ -411,7 +412,7 @@ fn share_writes(options: TopicOptions) {
     const GROUPS: u32 = 1000;
     let specs = |is_new| {
         let first = spec(options.clone());
-        (0..GROUPS).map(move |partition| GroupSpec {
+        (0..GROUPS).map(move |partition| Spec {
             group: GroupId::partition(1, 2, partition).unwrap(),
             is_new,
             ..first.clone()

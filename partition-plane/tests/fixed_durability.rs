@@ -1,8 +1,9 @@
 //! A log keeps its durability policies, however a host tries to change them.
 
-use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Log};
+use biplane_partition_plane::DurabilityPolicy;
 
 use crate::recovery::{POLICIES, await_ready, expect, filled, send};
+use crate::support::host::Spec;
 use crate::support::*;
 
 fn other(policy: DurabilityPolicy) -> DurabilityPolicy {
@@ -17,7 +18,7 @@ fn an_update_with_another_policy_changes_nothing() {
     for (nodes, policy) in [1, 3].into_iter().flat_map(|n| POLICIES.map(|it| (n, it))) {
         let mut world = filled(nodes, policy, 3);
         // A purge shows whether any part of the update has taken effect.
-        let purge = GroupSpec {
+        let purge = Spec {
             purge_generation: 1,
             ..world.spec.clone()
         };
@@ -26,10 +27,9 @@ fn an_update_with_another_policy_changes_nothing() {
         of_offsets.options.consumer_offset_durability = DurabilityPolicy::Persisted;
         for spec in [of_messages, of_offsets] {
             for at in 0..nodes {
-                let log = Log::from(spec.clone());
+                let log = spec.log();
                 let refusal = world.call(at, |plane, out| plane.update(log.clone(), out));
                 assert_eq!(refusal.unwrap_err().group, group());
-                world.step(at, Input::UpdateGroup(spec.clone()));
                 world.call(at, |plane, out| plane.rejoin(log, out));
             }
         }

@@ -2,12 +2,13 @@
 //! a deletion removes while the prepare logs wait for space.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, DiskView as _, Fault};
-use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
 use biplane_wire::GroupId;
 
 use crate::held::{
     KEY, SEGMENT, SETTLE_TICKS, assert_serves, file, fill, flushed, restart_all, start_as, text,
 };
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -91,7 +92,7 @@ fn stored_offsets_do_not_let_a_prepare_log_use_up_the_reserve() {
 fn idle_prepare_logs_give_their_space_back_to_a_full_disk() {
     let mut world = World::new(3, Limits::default(), spec(TopicOptions::persisted()), 1);
     let ids = 4..24;
-    let sibling = |id| GroupSpec {
+    let sibling = |id| Spec {
         group: GroupId::partition(1, 2, id).unwrap(),
         ..spec(TopicOptions::persisted())
     };

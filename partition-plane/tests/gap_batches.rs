@@ -73,7 +73,8 @@ fn folder(world: &World, node: usize, layout: Layout, end: u64) -> MemoryDisk {
         disk.put(&file(&log_name(*start)), &bytes);
         disk.put(&file(&index_name(*start)), &[]);
     }
-    for (name, bytes) in restored_files(identity(node), &world.spec, &Contents::new(end, [])) {
+    for (name, bytes) in restored_files(identity(node), &world.spec.log(), &Contents::new(end, []))
+    {
         disk.put(&file(&name), &bytes);
     }
     disk
@@ -152,7 +153,7 @@ fn verify(world: &World, node: usize) -> Vec<Damage> {
     recovery::verify(
         identity(node),
         &world.limits,
-        &world.spec,
+        &world.spec.log(),
         disk,
         &mut |_| {},
     )
@@ -232,7 +233,7 @@ fn the_gap_of_a_restore_is_never_filled_and_its_transfer_waits_for_jumps() {
                 disk.put(&file(&log_name(start)), &[]);
                 disk.put(&file(&index_name(start)), &[]);
             }
-            for (name, bytes) in restored_files(identity(node), &world.spec, &contents) {
+            for (name, bytes) in restored_files(identity(node), &world.spec.log(), &contents) {
                 disk.put(&file(&name), &bytes);
             }
             world.nodes[node].disk = disk;

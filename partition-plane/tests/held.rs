@@ -3,12 +3,13 @@
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fate, Fault, MemoryDisk};
 use biplane_partition_plane::{
-    Arrears, ConsumerKey, DurabilityPolicy, GroupSpec, Input, Kept, Limits, LossCause,
-    PartitionPlane, RecoveryOptions, Strategy, TopicOptions,
+    Arrears, ConsumerKey, DurabilityPolicy, Input, Kept, Limits, LossCause, PartitionPlane,
+    RecoveryOptions, Strategy, TopicOptions,
 };
 use biplane_wire::GroupId;
 
 use crate::forks::contains;
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -310,7 +311,7 @@ fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
         options.deferring_partitions_max = 3;
     });
     let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
-    let sibling = |group| GroupSpec {
+    let sibling = |group| Spec {
         group,
         ..spec(world.spec.options.clone())
     };
@@ -336,7 +337,7 @@ fn a_host_with_a_slow_disk_lowers_the_number_of_holders() {
     let mut world = start(Limits::tiny(), TopicOptions::default(), |_| {});
     world.nodes[0].conditions.deferring_partitions_max = 2;
     let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
-    let sibling = |group| GroupSpec {
+    let sibling = |group| Spec {
         group,
         ..spec(world.spec.options.clone())
     };

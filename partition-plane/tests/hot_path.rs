@@ -11,8 +11,7 @@ use biplane_journal::{
     DiskVerb, DiskView,
 };
 use biplane_partition_plane::{
-    Config, ConsumerKey, GroupSpec, Input, Limits, Output, PartitionPlane, PollQuery, Strategy,
-    TopicOptions,
+    Config, ConsumerKey, Input, Limits, Output, PartitionPlane, PollQuery, Strategy, TopicOptions,
 };
 use biplane_wire::meter::{self, Moved};
 use biplane_wire::{
@@ -21,6 +20,7 @@ use biplane_wire::{
 };
 
 use crate::support::host;
+use crate::support::host::Spec;
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
@@ -114,7 +114,7 @@ impl World {
             polled: 0,
             cost: Default::default(),
         };
-        let spec = GroupSpec {
+        let spec = Spec {
             group: group(),
             created_revision: 1,
             created_view: View(0),

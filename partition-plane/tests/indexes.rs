@@ -43,7 +43,13 @@ fn after_power_cut(nodes: usize, durability: DurabilityPolicy, batches: usize) -
 fn assert_verifies(world: &mut World) {
     let identity = world.call(0, |plane, _| plane.identity());
     let disk = &world.nodes[0].disk;
-    let damage = recovery::verify(identity, &world.limits, &world.spec, disk, &mut |_| {});
+    let damage = recovery::verify(
+        identity,
+        &world.limits,
+        &world.spec.log(),
+        disk,
+        &mut |_| {},
+    );
     assert_eq!(damage.unwrap(), []);
 }
 

@@ -62,7 +62,7 @@ fn send_only_message(world: &mut World) -> u64 {
 
 fn restored(world: &World) -> Contents {
     let stopped = StoppedNode::open(identity(world), &world.nodes[0].disk);
-    let contents = stopped.read(&world.spec, &mut |_, _| ControlFlow::Continue(()));
+    let contents = stopped.read(&world.spec.log(), &mut |_, _| ControlFlow::Continue(()));
     contents.unwrap()
 }
 

@@ -2,10 +2,11 @@
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, SealedEnd, Strategy, TopicOptions,
+    ConsumerKey, DurabilityPolicy, Input, Limits, SealedEnd, Strategy, TopicOptions,
 };
 
 use crate::support;
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -55,11 +56,11 @@ fn deleted_segments_go_on_every_pass_until_done_and_respect_positions() {
     };
     let key = ConsumerKey::Consumer(1);
     single.submit(store_request(0x77, 100, key, end - 1));
-    let spec = GroupSpec {
+    let spec = Spec {
         deleted_up_to: end,
         ..spec(small_segments())
     };
-    single.step(Input::UpdateGroup(spec));
+    single.update(spec);
     single.tick(120);
     let held = first_offset(&mut single).unwrap();
     assert!(
@@ -77,7 +78,7 @@ fn deleted_segments_go_on_every_pass_until_done_and_respect_positions() {
     assert_eq!(left as u32, stats.segments_count);
     assert_eq!(stats.messages_count, 39 - end);
     single.crash(Limits::tiny());
-    single.open(GroupSpec {
+    single.open(Spec {
         deleted_up_to: end,
         ..support::spec(small_segments())
     });
@@ -126,11 +127,11 @@ fn purge_empties_the_partition_and_keeps_the_numbering_for_a_group() {
         let key = ConsumerKey::Group(2);
         single.submit(store_request(0x77, 100, key, 3));
         let end = single.plane.status(group()).unwrap().committed_next;
-        let purged = GroupSpec {
+        let purged = Spec {
             purge_generation: 1,
             ..spec(options.clone())
         };
-        single.step(Input::UpdateGroup(purged.clone()));
+        single.update(purged.clone());
         single.tick(10);
         assert_eq!(single.plane.status(group()).unwrap().purge_generation, 1);
         assert_eq!(first_offset(&mut single), None);
@@ -157,7 +158,7 @@ fn purge_empties_the_partition_and_keeps_the_numbering_for_a_group() {
 fn purge_committed_while_the_node_was_down_is_applied_before_it_serves() {
     let mut single = filled(small_segments());
     single.crash(Limits::tiny());
-    single.open(GroupSpec {
+    single.open(Spec {
         purge_generation: 3,
         ..spec(small_segments())
     });
@@ -168,14 +169,14 @@ fn purge_committed_while_the_node_was_down_is_applied_before_it_serves() {
 
 #[test]
 fn interrupted_purge_is_repeated() {
-    let purged = GroupSpec {
+    let purged = Spec {
         purge_generation: 1,
         ..spec(small_segments())
     };
     for steps in 0.. {
         let mut single = filled(small_segments());
         single.disk.halt_after(single.disk.steps_done() + steps);
-        single.step(Input::UpdateGroup(purged.clone()));
+        single.update(purged.clone());
         single.tick(10);
         let done = single.plane.status(group()).unwrap().purge_generation == 1;
         single.crash(Limits::tiny());
@@ -214,7 +215,7 @@ fn closed_partition_is_removed_and_a_new_incarnation_starts_empty() {
         .position(|(answered, _)| *answered == token)
         .unwrap();
     assert_eq!(single.answers.remove(at).1.status(), 58);
-    let next = GroupSpec {
+    let next = Spec {
         created_revision: 8,
         ..spec(small_segments())
     };
@@ -226,14 +227,14 @@ fn closed_partition_is_removed_and_a_new_incarnation_starts_empty() {
 #[test]
 fn files_of_an_earlier_incarnation_are_not_inherited() {
     let mut single = filled(small_segments());
-    single.open(GroupSpec {
+    single.open(Spec {
         created_revision: 8,
         ..spec(small_segments())
     });
     assert_eq!(first_offset(&mut single), None);
     single.send(0x77, 1, &[text(0)]);
     single.crash(Limits::tiny());
-    single.open(GroupSpec {
+    single.open(Spec {
         created_revision: 9,
         ..spec(small_segments())
     });
@@ -264,7 +265,7 @@ fn purge_cluster(options: TopicOptions, stagger: [u64; 3]) {
     for n in 0..20 {
         world.send(&[text(n)]);
     }
-    let purged = GroupSpec {
+    let purged = Spec {
         purge_generation: 1,
         ..world.spec.clone()
     };

@@ -1,12 +1,12 @@
 //! Tests small sends that are spread over many partitions: what they write, and what a crash loses.
 
 use biplane_partition_plane::{
-    CHECKPOINTS_FILE, Coordination, DiskPace, DiskRule, GroupSpec, Limits, RecoveryOptions,
-    TopicOptions,
+    CHECKPOINTS_FILE, Coordination, DiskPace, DiskRule, Limits, RecoveryOptions, TopicOptions,
 };
 use biplane_vsr::Timers;
 use biplane_wire::GroupId;
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::{send_request_to, spec};
 
@@ -24,7 +24,7 @@ struct Sent {
 fn started(nodes: usize, partitions: u32) -> World {
     let mut world = World::new(nodes, Limits::default(), spec(TopicOptions::default()), 1);
     world.checks_invariants = false;
-    let sibling = |partition| GroupSpec {
+    let sibling = |partition| Spec {
         group: GroupId::partition(1, 5, partition).unwrap(),
         ..spec(TopicOptions::default())
     };

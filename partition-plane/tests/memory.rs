@@ -2,7 +2,7 @@
 //! batch, and preallocated disk space.
 
 use biplane_journal::DiskPath;
-use biplane_partition_plane::{DurabilityPolicy, Kept, Limits, Log, MemoryUse, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, Kept, Limits, MemoryUse, TopicOptions};
 
 use crate::support::world::World;
 use crate::support::*;
@@ -200,7 +200,7 @@ fn a_segment_that_closes_early_or_before_a_gap_gives_its_reservation_back() {
         },
     );
     let preallocate = |world: &mut World| {
-        let mut log = Log::from(world.spec.clone());
+        let mut log = world.spec.log();
         log.is_preallocating = true;
         world.call(0, |plane, out| plane.update(log, out).unwrap());
         world.tick(600);

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::{DiskPath, DiskView};
-use biplane_partition_plane::{ConsumerKey, GroupSpec, Input, Limits, Strategy, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, Limits, Strategy, TopicOptions};
 
+use crate::support::host::Spec;
 use crate::support::*;
 
 const SEGMENT: u64 = 1000;
@@ -29,11 +30,11 @@ struct Model {
     stored: BTreeMap<u32, u64>,
     /// Whether a purge has kept the numbering.
     has_kept: bool,
-    spec: GroupSpec,
+    spec: Spec,
 }
 
 impl Model {
-    fn new(spec: GroupSpec) -> Self {
+    fn new(spec: Spec) -> Self {
         let mut model = Self {
             messages: BTreeMap::new(),
             next: 0,
@@ -203,7 +204,7 @@ impl Run {
         self.model.spec.deleted_up_to = 0;
         self.model.empty();
         let spec = self.model.spec.clone();
-        self.single.step(Input::UpdateGroup(spec));
+        self.single.update(spec);
         self.single.tick(20);
     }
 
@@ -211,7 +212,7 @@ impl Run {
         let most = self.random.below(self.model.next + 1);
         self.model.spec.deleted_up_to = self.model.spec.deleted_up_to.max(most);
         let spec = self.model.spec.clone();
-        self.single.step(Input::UpdateGroup(spec));
+        self.single.update(spec);
     }
 
     /// Deletions wait for the slowest reader and for the next pass.
@@ -222,7 +223,7 @@ impl Run {
 
     fn restart(&mut self) {
         self.single.crash(Limits::tiny());
-        let spec = GroupSpec {
+        let spec = Spec {
             is_new: false,
             ..self.model.spec.clone()
         };

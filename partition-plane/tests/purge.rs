@@ -2,11 +2,10 @@
 //! interrupted in it must end with the same messages, and lose none that was confirmed after it.
 
 use biplane_journal::{Disk as _, DiskPath, DiskView as _};
-use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
-};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Input, Limits, TopicOptions};
 use biplane_wire::Command;
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -22,8 +21,8 @@ fn policies() -> [TopicOptions; 2] {
     [TopicOptions::default(), persisted]
 }
 
-fn purged(world: &World, generation: u64) -> GroupSpec {
-    GroupSpec {
+fn purged(world: &World, generation: u64) -> Spec {
+    Spec {
         purge_generation: generation,
         ..world.spec.clone()
     }

@@ -2,12 +2,13 @@
 
 use biplane_journal::{DiskPath, MemoryDisk};
 use biplane_partition_plane::{
-    ConsumerKey, GroupSpec, Input, Limits, PartitionPlane, RECOVERY_JOB_GROUPS_MAX, REGISTRY_FILE,
+    ConsumerKey, Input, Limits, PartitionPlane, RECOVERY_JOB_GROUPS_MAX, REGISTRY_FILE,
     RecoveryResult, Strategy, TopicOptions, status,
 };
 use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::{
     Answer, Single, WALL, config, group, host, messages, poll_query, send_request, spec,
@@ -16,12 +17,12 @@ use crate::support::{
 
 const KEY: ConsumerKey = ConsumerKey::Group(4);
 
-fn new() -> GroupSpec {
+fn new() -> Spec {
     spec(TopicOptions::default())
 }
 
-fn known() -> GroupSpec {
-    GroupSpec {
+fn known() -> Spec {
+    Spec {
         is_new: false,
         ..new()
     }
@@ -40,7 +41,7 @@ fn restarted() -> Single {
     node
 }
 
-fn begin(node: &mut Single, spec: GroupSpec) {
+fn begin(node: &mut Single, spec: Spec) {
     let mut out = Vec::new();
     host::give(&mut node.plane, spec, 0, &mut out);
     node.take(out);
@@ -109,10 +110,10 @@ fn a_waiting_group_is_opening_and_its_clients_wait() {
 fn a_purge_takes_what_was_there_and_not_what_was_sent_after_it() {
     let mut node = restarted();
     let result = read(&mut node);
-    node.step(Input::UpdateGroup(GroupSpec {
+    node.update(Spec {
         purge_generation: 1,
         ..known()
-    }));
+    });
     send_early(&mut node);
     finish(&mut node, result);
     if node.answers[0].1.status() != 0 {
@@ -152,7 +153,7 @@ fn a_newer_incarnation_never_sees_what_the_job_read() {
         }
         begin(
             &mut node,
-            GroupSpec {
+            Spec {
                 created_revision: 9,
                 ..new()
             },
@@ -171,7 +172,7 @@ fn no_job_reads_a_folder_that_is_being_removed() {
     node.step(Input::CloseGroup { group: group() });
     begin(
         &mut node,
-        GroupSpec {
+        Spec {
             created_revision: 9,
             ..new()
         },
@@ -187,7 +188,7 @@ fn an_update_reaches_an_incarnation_that_waits_for_the_old_folder_to_go() {
         let mut node = restarted();
         recover(&mut node);
         node.step(Input::CloseGroup { group: group() });
-        let mut next = GroupSpec {
+        let mut next = Spec {
             created_revision: 9,
             ..new()
         };
@@ -197,7 +198,7 @@ fn an_update_reaches_an_incarnation_that_waits_for_the_old_folder_to_go() {
         if is_opened_again {
             begin(&mut node, next)
         } else {
-            node.step(Input::UpdateGroup(next))
+            node.update(next)
         }
         node.tick(5);
         assert_eq!(node.plane.status(group()).unwrap().purge_generation, 3);
@@ -237,7 +238,7 @@ fn jobs_are_bounded_run_on_other_threads_and_finish_in_any_order() {
     let mut node = Single::new(Limits::tiny());
     for partition in (0..).take(RECOVERY_JOB_GROUPS_MAX + 1) {
         let group = GroupId::partition(1, 2, partition).unwrap();
-        begin(&mut node, GroupSpec { group, ..new() });
+        begin(&mut node, Spec { group, ..new() });
     }
     assert_eq!(node.plane.unready().count(), 0, "a new topic");
     let first = node.plane.take_recovery_job().unwrap();
@@ -258,7 +259,7 @@ fn sibling_of_three(world: &mut World) -> GroupId {
     let group = GroupId::partition(1, 2, 4).unwrap();
     for at in 0..3 {
         world.call(at, |plane, out| {
-            plane.create(GroupSpec { group, ..new() }.into(), out)
+            plane.create(Spec { group, ..new() }.log(), out)
         });
     }
     recover_at(world, 0);
@@ -296,7 +297,7 @@ fn a_group_that_opens_while_the_node_stops_does_not_keep_the_lead() {
     let group = GroupId::partition(1, 2, 4).unwrap();
     for at in 0..3 {
         world.call(at, |plane, out| {
-            plane.create(GroupSpec { group, ..new() }.into(), out)
+            plane.create(Spec { group, ..new() }.log(), out)
         });
     }
     world.call(0, |plane, out| plane.begin_stop(out));

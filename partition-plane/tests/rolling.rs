@@ -1,10 +1,11 @@
 //! A partition that rolls and removes segments, on disks whose syncs take 300 ms.
 
 use biplane_journal::{DiskPath, DiskView as _, Fate, Unsynced, UnsyncedKind};
-use biplane_partition_plane::{GroupSpec, Limits, Log, TopicOptions, recovery};
+use biplane_partition_plane::{Limits, TopicOptions, recovery};
 use biplane_wire::GroupId;
 
 use crate::slow_syncs::syncs;
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::{Random, group, send_request_to, spec};
 
@@ -40,7 +41,7 @@ fn started(options: TopicOptions) -> World {
         ..Limits::default()
     };
     let mut world = World::new(3, limits, spec(options), 1);
-    world.add_siblings(vec![GroupSpec {
+    world.add_siblings(vec![Spec {
         group: neighbour(),
         ..spec(TopicOptions::default())
     }]);
@@ -99,7 +100,7 @@ fn no_send_waits_while_each_batch_fills_a_segment() {
 #[test]
 fn no_send_waits_while_preallocated_segments_close_early_and_expire() {
     let mut world = started(expiring());
-    let mut log = Log::from(world.spec.clone());
+    let mut log = world.spec.log();
     log.is_preallocating = true;
     log.has_prompt_retention = true;
     for node in 0..3 {
@@ -122,7 +123,13 @@ fn end_after_power_cut(world: &World, fate: &mut dyn FnMut(&Unsynced) -> Fate) -
     assert_eq!(other.fenced, []);
     let identity = other.call(1, |plane, _| plane.identity());
     let disk = &other.nodes[1].disk;
-    let damage = recovery::verify(identity, &other.limits, &other.spec, disk, &mut |_| {});
+    let damage = recovery::verify(
+        identity,
+        &other.limits,
+        &other.spec.log(),
+        disk,
+        &mut |_| {},
+    );
     assert_eq!(damage.unwrap(), []);
 
     let folder = DiskPath::new("streams/1/topics/2/partitions/3").unwrap();

@@ -1,10 +1,9 @@
 //! One replica: send, poll, offsets, files, restart.
 
 use biplane_journal::{Disk, DiskPath, Fate, MemoryDisk, Unsynced, UnsyncedKind};
-use biplane_partition_plane::{
-    ConsumerKey, GroupSpec, Input, Limits, Strategy, TopicOptions, batch, poll,
-};
+use biplane_partition_plane::{ConsumerKey, Input, Limits, Strategy, TopicOptions, batch, poll};
 
+use crate::support::host::Spec;
 use crate::support::*;
 
 fn texts(from: u64, count: u64) -> Vec<Vec<u8>> {
@@ -280,7 +279,7 @@ fn no_power_loss_leaves_a_hole_between_two_segments() {
             if is_lost { Fate::Lose } else { Fate::Keep }
         });
         let mut again = Single::with_disk(Limits::tiny(), disk);
-        again.open(GroupSpec {
+        again.open(Spec {
             is_new: false,
             ..spec(options.clone())
         });

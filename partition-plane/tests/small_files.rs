@@ -71,8 +71,11 @@ fn a_restored_folder_keeps_its_messages_whatever_its_generation_says() {
     {
         harm(disk, name, Harm::Delete);
     }
-    for (name, bytes) in restored_files(identity(world), &world.spec, &Contents::new(4, [(KEY, 3)]))
-    {
+    for (name, bytes) in restored_files(
+        identity(world),
+        &world.spec.log(),
+        &Contents::new(4, [(KEY, 3)]),
+    ) {
         disk.put(&file(&name), &bytes);
     }
     for what in HARMS {
@@ -112,7 +115,7 @@ fn a_state_transfer_records_its_purge_as_finished() {
         harm(&mut world.nodes[0].disk, GENERATION, Harm::Delete);
         assert_eq!(missing(&world), []);
         let stopped = StoppedNode::open(identity(&world), &world.nodes[0].disk);
-        let contents = stopped.read(&world.spec, &mut |_, _| ControlFlow::Continue(()));
+        let contents = stopped.read(&world.spec.log(), &mut |_, _| ControlFlow::Continue(()));
         assert_eq!(contents.unwrap().offsets[&KEY], 3);
     }
 }

@@ -3,9 +3,7 @@
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fate, Fault};
 use biplane_partition_plane::offline::StoppedNode;
-use biplane_partition_plane::{
-    GroupSpec, Input, Kept, Limits, RecoveryOptions, SyncProgress, TopicOptions,
-};
+use biplane_partition_plane::{Input, Kept, Limits, RecoveryOptions, SyncProgress, TopicOptions};
 use biplane_wire::GroupId;
 
 use crate::forks::contains;
@@ -13,6 +11,7 @@ use crate::held::{
     KEY, SETTLE_TICKS, assert_serves, assert_written, fill, flushed, plane, restart_all, start_as,
     text,
 };
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -60,7 +59,7 @@ pub(crate) fn holding() -> World {
 /// Further partitions with one message each.
 pub(crate) fn add_siblings(world: &mut World, ids: std::ops::Range<u32>) -> Vec<GroupId> {
     let groups = Vec::from_iter(ids.map(|id| GroupId::partition(1, 2, id).unwrap()));
-    let sibling = |group: &GroupId| GroupSpec {
+    let sibling = |group: &GroupId| Spec {
         group: *group,
         ..spec(TopicOptions::default())
     };
@@ -252,7 +251,9 @@ fn a_damaged_log_is_reported_and_the_peers_make_up_for_it_and_for_a_missing_one(
     (0..3).for_each(|node| world.crash(node, false));
     let survey = |world: &World| {
         let stopped = StoppedNode::open(identity, &world.nodes[0].disk);
-        let contents = stopped.read(&world.spec, &mut |_, _| std::ops::ControlFlow::Continue(()));
+        let contents = stopped.read(&world.spec.log(), &mut |_, _| {
+            std::ops::ControlFlow::Continue(())
+        });
         let contents = contents.unwrap();
         (
             stopped.tail_damage().count(),

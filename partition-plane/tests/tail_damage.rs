@@ -267,7 +267,7 @@ fn records_from_before_a_purge_are_not_quarantined_when_the_checkpoint_is_lost()
 fn a_folder_from_a_killed_node_shows_that_it_needs_its_log() {
     let mut world = holding();
     let (identity, spec) = (plane(&world, 0).identity(), world.spec.clone());
-    let lack = |disk: &MemoryDisk| StoppedNode::open(identity, disk).lack(&spec, true);
+    let lack = |disk: &MemoryDisk| StoppedNode::open(identity, disk).lack(&spec.log(), true);
     // The second round defers ops behind the checkpoint of a stop, and writes no segment.
     for count in [5, 7] {
         let mut copy = world.nodes[0].disk.clone();

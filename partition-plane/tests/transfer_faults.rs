@@ -3,10 +3,9 @@
 use biplane_journal::{
     Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb, Fault, MemoryDisk, QueueId,
 };
-use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions,
-};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -120,13 +119,11 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
     world.cut.clear();
     let transfers = |world: &World| world.status(backup).is_some_and(|it| it.transferring);
     assert!(world.run_until(2000, transfers), "{}", world.picture());
-    world.step(
-        backup,
-        Input::UpdateGroup(GroupSpec {
-            deleted_up_to: 20,
-            ..world.spec.clone()
-        }),
-    );
+    let spec = Spec {
+        deleted_up_to: 20,
+        ..world.spec.clone()
+    };
+    world.update(backup, spec);
     let is_gone = |world: &World| {
         let stats = world.nodes[backup].plane.as_ref().unwrap().stats(group());
         stats.is_some_and(|stats| stats.messages_count < 30)

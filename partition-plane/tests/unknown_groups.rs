@@ -1,10 +1,11 @@
 //! Frames for a partition whose creation this node has not applied yet.
 
-use biplane_partition_plane::{GroupSpec, Input, Limits, TopicOptions};
+use biplane_partition_plane::{Input, Limits, TopicOptions};
 use biplane_wire::{
     Command, GroupId, Message, Op, ReplicaId, StartViewChangeHeader, View, decode_replica,
 };
 
+use crate::support::host::Spec;
 use crate::support::world::World;
 use crate::support::{CLUSTER, host, send_request_to, spec};
 
@@ -12,7 +13,7 @@ use crate::support::{CLUSTER, host, send_request_to, spec};
 const LATE: usize = 2;
 
 fn create(world: &mut World, at: usize, group: GroupId) {
-    let spec = GroupSpec {
+    let spec = Spec {
         group,
         ..spec(TopicOptions::default())
     };

@@ -82,28 +82,15 @@ impl Log {
 
     /// Converts to the plane's own description. `is_new` says that the partition is being created
     /// right now.
-    pub(crate) fn into_spec(self, is_new: bool) -> GroupSpec {
+    pub(crate) fn spec(&self, is_new: bool) -> GroupSpec {
         GroupSpec {
             group: self.group,
             created_revision: self.created_revision,
             created_view: self.created_view,
             is_new,
-            options: self.options,
+            options: self.options.clone(),
             purge_generation: self.purge_generation,
             deleted_up_to: self.deleted_up_to,
-        }
-    }
-}
-
-/// Drops `is_new`. The host expresses it by its choice of call: the plane's `create` for a new
-/// partition, and `rejoin` for one that may have run before.
-impl From<GroupSpec> for Log {
-    fn from(spec: GroupSpec) -> Self {
-        Self {
-            created_view: spec.created_view,
-            purge_generation: spec.purge_generation,
-            deleted_up_to: spec.deleted_up_to,
-            ..Self::new(spec.group, spec.created_revision, spec.options)
         }
     }
 }

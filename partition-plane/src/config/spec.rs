@@ -53,24 +53,25 @@ impl NodeIdentity {
     }
 }
 
-/// The committed metadata of one partition.
+/// The part of a [`Log`](super::log::Log) that belongs to one incarnation of a group, and how the
+/// host gave it. The other settings apply to the group id at once, so the context keeps them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupSpec {
+pub(crate) struct GroupSpec {
     /// The id of the partition's group, which combines its stream, topic and partition ids.
-    pub group: GroupId,
+    pub(crate) group: GroupId,
     /// The topology revision that created the partition. It distinguishes incarnations of one id.
-    pub created_revision: u64,
+    pub(crate) created_revision: u64,
     /// The view in which a new group starts, which selects its first primary (chapter 06 section
     /// 2.1). The plane ignores it if the partition already has files.
-    pub created_view: View,
+    pub(crate) created_view: View,
     /// Whether the op that creates the partition is being applied right now. After a restart, or
     /// when metadata came by state transfer, the group may have run elsewhere for a long time. If
     /// its folder is missing then, the replica asks its peers before it takes part.
-    pub is_new: bool,
+    pub(crate) is_new: bool,
     /// Options of the topic.
-    pub options: TopicOptions,
+    pub(crate) options: TopicOptions,
     /// Committed purge generation.
-    pub purge_generation: u64,
+    pub(crate) purge_generation: u64,
     /// Sealed segments up to this offset are to be deleted (chapter 06 section 15.2); 0 for none.
-    pub deleted_up_to: u64,
+    pub(crate) deleted_up_to: u64,
 }

@@ -7,7 +7,6 @@
 use biplane_journal::{DiskCompletion, DiskRequest};
 use biplane_wire::{FrameBuffer, GroupId, Message, ReplicaFrame, ReplicaId, View};
 
-use crate::config::spec::GroupSpec;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
@@ -53,10 +52,6 @@ pub enum Input {
         /// The group.
         group: GroupId,
     },
-    /// Gives a running partition new options, a new purge generation, or a new offset up to which
-    /// segments are deleted. The plane ignores it if it changes a durability policy, and logs an
-    /// error.
-    UpdateGroup(GroupSpec),
     /// A client's write: `SendMessages`, `StoreConsumerOffset` or `DeleteConsumerOffset`
     /// (operations 160 to 162).
     Submit {

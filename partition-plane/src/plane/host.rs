@@ -53,7 +53,7 @@ impl PartitionPlane {
     /// created again votes as if it had never acknowledged anything.
     pub fn create(&mut self, log: Log, out: &mut Outputs) {
         self.record_settings(&log);
-        self.queue_open(log.into_spec(true), out);
+        self.queue_open(log.spec(true), out);
     }
 
     /// Takes part in a log that may have run before, here or elsewhere. It opens with the next
@@ -70,7 +70,7 @@ impl PartitionPlane {
             self.loss_detector.record_may_have_run(log.created_revision);
         }
         self.record_settings(&log);
-        self.queue_open(log.into_spec(false), out);
+        self.queue_open(log.spec(false), out);
     }
 
     /// Updates an existing log: its options, its purge generation, or `deleted_up_to`, the offset
@@ -81,7 +81,7 @@ impl PartitionPlane {
     /// The options have another durability policy than the log. Nothing is updated then.
     pub fn update(&mut self, log: Log, out: &mut Outputs) -> Result<(), DurabilityChange> {
         if self.slots.contains_key(&log.group) {
-            let spec = log.clone().into_spec(false);
+            let spec = log.spec(false);
             self.check_durability(&spec)?;
             self.record_settings(&log);
             self.with_outputs(out, |plane| plane.update_spec(spec));

@@ -19,6 +19,7 @@ use biplane_wire::{
 
 pub use self::sealed::{SEGMENT_TABLE_FILE, SealedSegment, host_queue, sealed_segments};
 use crate::config::limits::{DurabilityPolicy, Limits};
+use crate::config::log::Log;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
@@ -157,7 +158,8 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// Returns why the node has only a part of this partition, if that is so.
-    pub fn lack(&self, spec: &GroupSpec, stopped_cleanly: bool) -> Option<Lack> {
+    pub fn lack(&self, log: &Log, stopped_cleanly: bool) -> Option<Lack> {
+        let spec = &log.spec(false);
         let SharedFiles {
             dormant, registry, ..
         } = &self.shared;
@@ -202,10 +204,11 @@ impl<'a> StoppedNode<'a> {
     /// Why the directory cannot be used at all.
     pub fn verify(
         &self,
-        spec: &GroupSpec,
+        log: &Log,
         stopped_cleanly: bool,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Vec<Damage>, String> {
+        let spec = &log.spec(false);
         let options = RecoveryOptions {
             stopped_cleanly,
             ..RecoveryOptions::default()
@@ -334,7 +337,8 @@ impl<'a> StoppedNode<'a> {
     /// # Errors
     ///
     /// Why the files cannot be read to their end.
-    pub fn read(&self, spec: &GroupSpec, sink: &mut Sink<'_>) -> Result<Contents, String> {
+    pub fn read(&self, log: &Log, sink: &mut Sink<'_>) -> Result<Contents, String> {
+        let spec = &log.spec(false);
         // Assuming a clean stop keeps the messages that only a clean stop proves to be newer than
         // the last purge. After a crash, `verify` has reported them.
         let options = RecoveryOptions {
@@ -443,9 +447,10 @@ impl<'a> StoppedNode<'a> {
 /// with nothing in flight.
 pub fn restored_files(
     node: NodeIdentity,
-    spec: &GroupSpec,
+    log: &Log,
     contents: &Contents,
 ) -> Vec<(String, Vec<u8>)> {
+    let spec = &log.spec(false);
     // Clients follow the metadata primary, so all groups begin with the same one.
     let count = u32::from(node.replica_count);
     let view = spec.created_view.0.checked_next_multiple_of(count);
@@ -504,11 +509,12 @@ pub fn restored_files(
 /// batches. Each comes with the wrapping sum of its batches' checksums. The scrub interval counts
 /// from `verified_at`, in microseconds since the epoch.
 pub fn summary_files(
-    spec: &GroupSpec,
+    log: &Log,
     contents: &Contents,
     segments: &[(Segment, u64)],
     verified_at: u64,
 ) -> Vec<(String, Vec<u8>)> {
+    let spec = &log.spec(false);
     let Some(((active, sum), sealed)) = segments.split_last() else {
         return Vec::new();
     };

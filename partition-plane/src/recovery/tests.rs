@@ -29,16 +29,12 @@ fn node(replica_count: u8) -> NodeIdentity {
     }
 }
 
-fn spec() -> GroupSpec {
-    GroupSpec {
-        group: GroupId::partition(1, 2, 3).unwrap(),
-        created_revision: 7,
-        created_view: View(0),
-        is_new: false,
-        options: TopicOptions::default(),
-        purge_generation: 0,
-        deleted_up_to: 0,
-    }
+fn spec() -> Log {
+    Log::new(
+        GroupId::partition(1, 2, 3).unwrap(),
+        7,
+        TopicOptions::default(),
+    )
 }
 
 fn put(disk: &mut MemoryDisk, name: &str, bytes: &[u8]) {
@@ -382,7 +378,7 @@ fn golden_files_of_another_server_are_read() {
         "offsets/consumers/1",
         include_bytes!("../../tests/golden/partition-alpha-beta-0-offset-consumer-1"),
     );
-    let spec = GroupSpec {
+    let spec = Log {
         group: GroupId::partition(0, 0, 0).unwrap(),
         ..spec()
     };

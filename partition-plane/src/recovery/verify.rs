@@ -6,6 +6,7 @@ use biplane_journal::{DiskError, DiskOp, DiskView, Overlay};
 use super::file_state::Damage;
 use super::{NodeIdentity, Recovered, RecoveryOutcome, recover, scan};
 use crate::config::limits::Limits;
+use crate::config::log::Log;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
@@ -21,11 +22,12 @@ use crate::format::walk::{Hole, IndexCheck, Walk};
 pub fn verify(
     node: NodeIdentity,
     limits: &Limits,
-    spec: &GroupSpec,
+    log: &Log,
     disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    verify_found(&recover(node, limits, spec, disk), spec, disk, progress)
+    let spec = &log.spec(false);
+    verify_found(&recover(node, limits, log, disk), spec, disk, progress)
 }
 
 /// Works like [`verify`], for a folder that recovery has already read.

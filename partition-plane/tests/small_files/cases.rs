@@ -257,7 +257,7 @@ pub(crate) fn missing(world: &World) -> Vec<Damage> {
     let node = &world.nodes[0];
     let stopped = StoppedNode::open(identity(world), &node.disk);
     let mut damage = stopped
-        .verify(&world.spec, node.options.stopped_cleanly, &mut |_| {})
+        .verify(&world.spec.log(), node.options.stopped_cleanly, &mut |_| {})
         .unwrap();
     damage.retain(|it| !it.is_redundant);
     damage
@@ -266,11 +266,13 @@ pub(crate) fn missing(world: &World) -> Vec<Damage> {
 /// Whether `restore` reads the data of [`purged`] from that node.
 pub(crate) fn restores_all(world: &World) -> bool {
     let mut count = 0;
-    let contents =
-        StoppedNode::open(identity(world), &world.nodes[0].disk).read(&world.spec, &mut |_, _| {
+    let contents = StoppedNode::open(identity(world), &world.nodes[0].disk).read(
+        &world.spec.log(),
+        &mut |_, _| {
             count += 1;
             ControlFlow::Continue(())
-        });
+        },
+    );
     count == 4 && contents == Ok(Contents::new(4, [(KEY, 3)]))
 }
 

@@ -12,13 +12,15 @@ pub mod world;
 
 use biplane_journal::MemoryDisk;
 use biplane_partition_plane::{
-    Config, ConsumerKey, GroupSpec, Input, Limits, OffsetReply, Output, PartitionPlane, PollQuery,
-    PollReply, Strategy, TopicOptions, concat_parts,
+    Config, ConsumerKey, Input, Limits, OffsetReply, Output, PartitionPlane, PollQuery, PollReply,
+    Strategy, TopicOptions, concat_parts,
 };
 use biplane_wire::{
     BatchBuilder, ClientId, ClusterId, Command, FrameBuffer, GroupId, HEADER_SIZE, Message,
     Operation, ReplicaId, ReplyHeader, RequestNumber, RoutedRequestHeader, View,
 };
+
+use self::host::Spec;
 
 pub const CLUSTER: ClusterId = ClusterId(0xC1);
 /// The offsets that a view skips if it may have lost messages.
@@ -29,8 +31,8 @@ pub fn group() -> GroupId {
     GroupId::partition(1, 2, 3).unwrap()
 }
 
-pub fn spec(options: TopicOptions) -> GroupSpec {
-    GroupSpec {
+pub fn spec(options: TopicOptions) -> Spec {
+    Spec {
         group: group(),
         created_revision: 7,
         created_view: View(0),
@@ -234,11 +236,17 @@ impl Single {
         }
     }
 
-    pub fn open(&mut self, spec: GroupSpec) {
+    pub fn open(&mut self, spec: Spec) {
         let mut out = Vec::new();
         host::open(&mut self.plane, spec, &self.disk, &mut out);
         self.take(out);
         self.settle();
+    }
+
+    pub fn update(&mut self, spec: Spec) {
+        let mut out = Vec::new();
+        self.plane.update(spec.log(), &mut out).unwrap();
+        self.take(out);
     }
 
     pub fn step(&mut self, input: Input) {

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk};
 use biplane_partition_plane::{
-    Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
-    PollQuery, PollReply, RecoveryOptions, Strategy,
+    Conditions, Coordination, GroupStatus, Input, Limits, Log, Output, PartitionPlane, PollQuery,
+    PollReply, RecoveryOptions, Strategy,
 };
 use biplane_vsr::Timers;
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
 use super::cost::{Cost, Metered};
+use super::host::Spec;
 pub use super::node::Node;
 use super::space::{SegmentSpace, refuse};
 use super::{Answer, JUMP, Random, WALL, config, group, host, messages, poll_query, send_request};
@@ -19,9 +20,9 @@ type Choice = fn(&DiskOp) -> bool;
 
 pub struct World {
     pub nodes: Vec<Node>,
-    pub spec: GroupSpec,
+    pub spec: Spec,
     /// Further partitions of every node.
-    pub siblings: Vec<GroupSpec>,
+    pub siblings: Vec<Spec>,
     pub limits: Limits,
     /// Whether the first partition reserves the space of its segments from the next boot on.
     pub is_preallocating: bool,
@@ -62,14 +63,14 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(count: usize, limits: Limits, spec: GroupSpec, seed: u64) -> Self {
+    pub fn new(count: usize, limits: Limits, spec: Spec, seed: u64) -> Self {
         Self::at_revision(count, limits, spec, seed, host::REVISION)
     }
 
     pub fn at_revision(
         count: usize,
         limits: Limits,
-        spec: GroupSpec,
+        spec: Spec,
         seed: u64,
         topology_revision: u64,
     ) -> Self {
@@ -79,7 +80,7 @@ impl World {
     pub fn with_timers(
         count: usize,
         limits: Limits,
-        spec: GroupSpec,
+        spec: Spec,
         seed: u64,
         topology_revision: u64,
         timers: Timers,
@@ -150,7 +151,7 @@ impl World {
             host::give(plane, spec.clone(), node.refilled_revision, &mut out);
         }
         if self.is_preallocating {
-            let mut log = Log::from(self.spec.clone());
+            let mut log = self.spec.log();
             log.is_preallocating = true;
             plane.update(log, &mut out).unwrap();
         }
@@ -380,14 +381,14 @@ impl World {
         self.take(at, out);
     }
 
-    pub fn update(&mut self, at: usize, spec: GroupSpec) {
+    pub fn update(&mut self, at: usize, spec: Spec) {
         if self.nodes[at].plane.is_some() {
-            self.call(at, |plane, out| plane.update(spec.into(), out).unwrap());
+            self.call(at, |plane, out| plane.update(spec.log(), out).unwrap());
         }
     }
 
     /// Creates further partitions, of which nobody has anything yet.
-    pub fn add_siblings(&mut self, specs: Vec<GroupSpec>) {
+    pub fn add_siblings(&mut self, specs: Vec<Spec>) {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             let (Some(plane), mut out) = (node.plane.as_mut(), Vec::new()) else {
@@ -398,7 +399,7 @@ impl World {
             }
             self.take(at, out);
         }
-        let known = specs.into_iter().map(|spec| GroupSpec {
+        let known = specs.into_iter().map(|spec| Spec {
             is_new: false,
             ..spec
         });

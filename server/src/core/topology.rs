@@ -8,7 +8,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::{PartitionSpec, TopologyChange};
-use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Log, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, Log, TopicOptions};
 
 use super::setup::Policy;
 use super::shard::Input;
@@ -60,7 +60,7 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
 fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
-    let mut log = Log::from(group_spec(spec, policy.size_divisor));
+    let mut log = group_spec(spec, policy.size_divisor);
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
     // Primaries are not spread if clients reach all nodes through one load balancer
@@ -76,21 +76,18 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
 }
 
 /// Returns all partitions, as a node that starts on `state` opens them.
-pub(crate) fn group_specs(state: &MetadataState) -> Vec<GroupSpec> {
+pub(crate) fn group_specs(state: &MetadataState) -> Vec<Log> {
     let specs = state.topology().map(|spec| group_spec(&spec, 1));
     specs.collect()
 }
 
-fn group_spec(spec: &PartitionSpec, divisor: u64) -> GroupSpec {
-    GroupSpec {
-        group: spec.group,
-        created_revision: spec.created_revision,
-        created_view: spec.created_view,
-        is_new: false,
-        options: topic_options(&spec.settings, spec.partitions_count, divisor),
-        purge_generation: spec.purge_generation,
-        deleted_up_to: spec.deleted_up_to_offset,
-    }
+fn group_spec(spec: &PartitionSpec, divisor: u64) -> Log {
+    let options = topic_options(&spec.settings, spec.partitions_count, divisor);
+    let mut log = Log::new(spec.group, spec.created_revision, options);
+    log.created_view = spec.created_view;
+    log.purge_generation = spec.purge_generation;
+    log.deleted_up_to = spec.deleted_up_to_offset;
+    log
 }
 
 fn topic_options(settings: &TopicSettings, partitions_count: u32, divisor: u64) -> TopicOptions {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use biplane_metadata_plane::snapshot::Snapshot;
 use biplane_metadata_plane::state::MetadataState;
-use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::Log;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 use serde_json::{Value, json};
@@ -173,10 +173,10 @@ impl Finding {
 /// The partitions of a source.
 pub(super) trait Partitions {
     /// Bytes that hold the partition's messages.
-    fn bytes(&self, spec: &GroupSpec) -> u64;
+    fn bytes(&self, spec: &Log) -> u64;
 
     /// Reads every byte of the partition, and lists all damage.
-    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding>;
+    fn check(&self, spec: &Log, progress: &Progress) -> Vec<Finding>;
 
     /// Says which reads come next, in this order.
     fn plan(&self, _reads: &mut dyn Iterator<Item = (GroupId, Range<u64>)>) {}
@@ -186,7 +186,7 @@ pub(super) trait Partitions {
     /// where that is possible and `accept` agrees.
     fn read(
         &self,
-        spec: &GroupSpec,
+        spec: &Log,
         offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
@@ -317,7 +317,7 @@ impl Source<'_> {
         }
     }
 
-    pub(super) fn specs(&self) -> Vec<GroupSpec> {
+    pub(super) fn specs(&self) -> Vec<Log> {
         group_specs(&self.metadata.state)
     }
 }

@@ -87,7 +87,7 @@ mod tests {
         let mut log = Log::new(GroupId(7), revision, Default::default());
         log.created_at = Some(1_000 + revision);
         owners.record_creation(&log);
-        log.into_spec(false)
+        log.spec(false)
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::offline::Contents;
-use biplane_partition_plane::{ConsumerKey, GroupSpec};
+use biplane_partition_plane::{ConsumerKey, Log};
 use serde_json::{Value, json};
 
 use super::segmentation::SegmentRecord;
@@ -59,7 +59,7 @@ impl ExpiryForecast {
     pub(super) fn add(
         &mut self,
         state: &MetadataState,
-        spec: &GroupSpec,
+        spec: &Log,
         (folder, segments): (&Folder, &[SegmentRecord]),
         contents: &Contents,
     ) -> Result<(), FileError> {

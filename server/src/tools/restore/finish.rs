@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
-use biplane_partition_plane::{ConsumerKey, GroupSpec};
+use biplane_partition_plane::{ConsumerKey, Log};
 use biplane_wire::{GroupId, View, xxh3};
 
 use super::compression::has_compressed_files;
@@ -119,7 +119,7 @@ pub(super) fn finish(
 fn write_partition(
     target: &Target,
     node: &Node,
-    spec: &GroupSpec,
+    spec: &Log,
     (segments, contents): (&[SegmentRecord], &Contents),
     verified_at: u64,
 ) -> Result<(), FileError> {

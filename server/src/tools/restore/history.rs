@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use biplane_metadata_plane::snapshot::decode_snapshot;
-use biplane_partition_plane::{GroupSpec, History, Kinship};
+use biplane_partition_plane::{History, Kinship, Log};
 
 use super::RestoreError;
 use super::record::{PartitionRecord, Record};
@@ -99,14 +99,14 @@ pub(super) fn check(
 }
 
 /// A manifest leaves out the partitions that were never used.
-pub(super) fn part<'a>(manifest: &'a Manifest, spec: &GroupSpec) -> &'a Part {
+pub(super) fn part<'a>(manifest: &'a Manifest, spec: &Log) -> &'a Part {
     static UNUSED: std::sync::LazyLock<Part> = std::sync::LazyLock::new(Part::default);
     manifest.partitions.get(&spec.group.0).unwrap_or(&UNUSED)
 }
 
 impl PartitionRecord {
     /// Whether this record is of the same incarnation of the partition as `spec`.
-    pub(super) fn is_of(&self, spec: &GroupSpec) -> bool {
+    pub(super) fn is_of(&self, spec: &Log) -> bool {
         self.created_revision == spec.created_revision
             && self.purge_generation == spec.purge_generation
     }
@@ -117,7 +117,7 @@ fn has_end_of(
     partition: &PartitionRecord,
     part: &Part,
     source: &Source<'_>,
-    spec: &GroupSpec,
+    spec: &Log,
 ) -> Result<bool, RestoreError> {
     let last = partition.pieces.last().map(|segment| segment.last);
     let Some(last) = last.filter(|last| last.offset >= part.first) else {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
 use biplane_partition_plane::offline::Contents;
-use biplane_partition_plane::{GroupSpec, gap};
+use biplane_partition_plane::{Log, gap};
 use biplane_wire::GroupId;
 
 use super::complete_generation::{CompleteGeneration, shrunk, surplus_bytes};
@@ -64,7 +64,7 @@ pub(super) struct Standby {
 
 /// Offsets of one partition that the folder lacks.
 struct MissingRange<'a> {
-    spec: &'a GroupSpec,
+    spec: &'a Log,
     offsets: Range<u64>,
     placement: SegmentPlacement,
 }
@@ -173,7 +173,7 @@ impl Standby {
         &mut self,
         node: &Node,
         source: &Source<'_>,
-        specs: &[GroupSpec],
+        specs: &[Log],
     ) -> Result<(), FileError> {
         let metadata = &source.metadata;
         self.record.save_complete();
@@ -216,7 +216,7 @@ impl Standby {
     fn make_space(
         &mut self,
         source: &Source<'_>,
-        specs: &[GroupSpec],
+        specs: &[Log],
         run: &Run<'_>,
     ) -> Result<(), RestoreError> {
         let [least, _] = self.needed_space(source, specs);
@@ -250,7 +250,7 @@ impl Standby {
     }
 
     /// Estimates the least and the most space that the round takes.
-    fn needed_space(&self, source: &Source<'_>, specs: &[GroupSpec]) -> [u64; 2] {
+    fn needed_space(&self, source: &Source<'_>, specs: &[Log]) -> [u64; 2] {
         let wants = self.wants(source, specs).into_iter();
         let wants = wants.filter(|want| !want.offsets.is_empty());
         wants.fold([0; 2], |sums, want| {
@@ -335,7 +335,7 @@ impl Standby {
         pieces.splice(index..=index, segments);
     }
 
-    fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<MissingRange<'a>> {
+    fn wants<'a>(&self, source: &Source<'_>, specs: &'a [Log]) -> Vec<MissingRange<'a>> {
         let mut wants = Vec::new();
         for spec in specs {
             let partition = &self.record.partitions[&spec.group.0];
@@ -480,7 +480,7 @@ impl Run<'_> {
 
 /// Returns the offsets that the source has of a partition. If the source is the copy of a node,
 /// they are not known beforehand, and the range covers all offsets.
-fn offsets(source: &Source<'_>, spec: &GroupSpec) -> Range<u64> {
+fn offsets(source: &Source<'_>, spec: &Log) -> Range<u64> {
     let part = source
         .manifest()
         .map(|manifest| history::part(manifest, spec));
@@ -504,7 +504,7 @@ impl MissingRange<'_> {
 }
 
 impl PartitionRecord {
-    fn empty(spec: &GroupSpec, cuts: Segmentation) -> Self {
+    fn empty(spec: &Log, cuts: Segmentation) -> Self {
         Self {
             created_revision: spec.created_revision,
             purge_generation: spec.purge_generation,

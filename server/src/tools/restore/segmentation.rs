@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use biplane_metadata_plane::state::MetadataState;
-use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::Log;
 use biplane_partition_plane::batch::BatchHeader;
 use biplane_partition_plane::segments::{INDEX_ENTRY_BYTES, IndexEntry, Segment};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub(super) struct Segmentation {
 impl Segmentation {
     /// Derives a rule that stays within the size and age at which a primary rolls a segment. `pass`
     /// is the interval of retention.
-    pub(super) fn of(spec: &GroupSpec, state: &MetadataState, pass: Duration) -> Self {
+    pub(super) fn of(spec: &Log, state: &MetadataState, pass: Duration) -> Self {
         let options = &spec.options;
         let topic = state.streams().partition(spec.group);
         let is_prompt = topic.is_some_and(|(topic, _)| topic.options.has_prompt_retention());

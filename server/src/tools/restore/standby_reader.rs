@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 use biplane_metadata_plane::snapshot::decode_snapshot;
-use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::Log;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
@@ -168,7 +168,7 @@ impl StandbyReader {
 
     /// A follower that lacks disk space does not wait for readers, and neither does a finish. So a
     /// bad segment is damage only if the folder's record still names it.
-    fn finding(&self, spec: &GroupSpec, segment: &SegmentRecord, damage: Damage) -> Finding {
+    fn finding(&self, spec: &Log, segment: &SegmentRecord, damage: Damage) -> Finding {
         let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
             let partition = now
                 .complete_or_current_partitions()
@@ -189,7 +189,7 @@ impl StandbyReader {
         }
     }
 
-    fn left_out(&self, spec: &GroupSpec) -> Option<Finding> {
+    fn left_out(&self, spec: &Log) -> Option<Finding> {
         let partition = self.record.partitions.get(&spec.group.0)?;
         partition.lacks_messages.then(|| Finding {
             severity: Severity::Data,
@@ -202,7 +202,7 @@ impl StandbyReader {
     /// As [`Partitions::read`], for one segment. Behind damage it resumes at the next index entry.
     fn read_segment(
         &self,
-        (spec, segment): (&GroupSpec, &SegmentRecord),
+        (spec, segment): (&Log, &SegmentRecord),
         offsets: &Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
@@ -260,12 +260,12 @@ fn unread(why: impl ToString) -> Finding {
 }
 
 impl Partitions for StandbyReader {
-    fn bytes(&self, spec: &GroupSpec) -> u64 {
+    fn bytes(&self, spec: &Log) -> u64 {
         let segments = self.record.segments(spec.group.0);
         segments.iter().map(|segment| segment.size).sum()
     }
 
-    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
+    fn check(&self, spec: &Log, progress: &Progress) -> Vec<Finding> {
         let mut findings = Vec::from_iter(self.left_out(spec));
         for segment in self.record.segments(spec.group.0) {
             findings.extend(match self.folder(spec.group).check(segment) {
@@ -279,7 +279,7 @@ impl Partitions for StandbyReader {
 
     fn read(
         &self,
-        spec: &GroupSpec,
+        spec: &Log,
         offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::ops::{ControlFlow, Range};
 
-use biplane_partition_plane::GroupSpec;
+use biplane_partition_plane::Log;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 
@@ -101,11 +101,11 @@ impl Part {
 }
 
 impl Backup<'_> {
-    fn part(&self, spec: &GroupSpec) -> Option<&Part> {
+    fn part(&self, spec: &Log) -> Option<&Part> {
         self.manifest.partitions.get(&spec.group.0)
     }
 
-    fn chunks(&self, spec: &GroupSpec) -> &[Chunk] {
+    fn chunks(&self, spec: &Log) -> &[Chunk] {
         self.part(spec).map_or(&[], |part| &part.chunks)
     }
 
@@ -142,11 +142,11 @@ impl Backup<'_> {
 }
 
 impl Partitions for Backup<'_> {
-    fn bytes(&self, spec: &GroupSpec) -> u64 {
+    fn bytes(&self, spec: &Log) -> u64 {
         self.chunks(spec).iter().map(|chunk| chunk.bytes).sum()
     }
 
-    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
+    fn check(&self, spec: &Log, progress: &Progress) -> Vec<Finding> {
         let mut findings = Vec::new();
         for chunk in self.chunks(spec) {
             if !self.checked.borrow().contains(&(spec.group, *chunk)) {
@@ -178,7 +178,7 @@ impl Partitions for Backup<'_> {
 
     fn read(
         &self,
-        spec: &GroupSpec,
+        spec: &Log,
         offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,

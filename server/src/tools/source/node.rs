@@ -15,7 +15,7 @@ use biplane_metadata_plane::state::{MetadataState, Prepared};
 use biplane_metadata_plane::{RECOVERY_MARK, find_damage};
 use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
 use biplane_partition_plane::recovery::{NodeIdentity, kept_writes};
-use biplane_partition_plane::{CommitReplay, GroupSpec, REGISTRY_FILE};
+use biplane_partition_plane::{CommitReplay, Log, REGISTRY_FILE};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
@@ -345,7 +345,7 @@ fn apply_log(
 }
 
 impl Node<'_> {
-    fn findings(&self, spec: &GroupSpec, progress: &mut dyn FnMut(u64)) -> Vec<Finding> {
+    fn findings(&self, spec: &Log, progress: &mut dyn FnMut(u64)) -> Vec<Finding> {
         let found = |severity, text: &str| Finding::new(severity, Some(spec.group), text);
         let mut findings = Vec::new();
         match self.partitions.lack(spec, self.stopped_cleanly) {
@@ -381,7 +381,7 @@ impl Node<'_> {
 }
 
 impl Partitions for Node<'_> {
-    fn bytes(&self, spec: &GroupSpec) -> u64 {
+    fn bytes(&self, spec: &Log) -> u64 {
         let folder = disk_path(&partition_folder(spec.group));
         let entries = self.view.list(&folder).unwrap_or_default();
         let logs = entries.iter().filter(|entry| entry.name.ends_with(".log"));
@@ -389,7 +389,7 @@ impl Partitions for Node<'_> {
             .sum()
     }
 
-    fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
+    fn check(&self, spec: &Log, progress: &Progress) -> Vec<Finding> {
         let mut findings = self.findings(spec, &mut |bytes| progress.add(bytes));
         let foreign = self.foreign.get(&spec.group);
         findings
@@ -399,7 +399,7 @@ impl Partitions for Node<'_> {
 
     fn read(
         &self,
-        spec: &GroupSpec,
+        spec: &Log,
         offsets: Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
