@@ -1,4 +1,6 @@
-//! The bytes of one file. A write changes the visible side at once, and a sync the durable side.
+//! The model of one file, as two copies of its content: the *visible* one that reads return, like
+//! the page cache, and the *durable* one that survives a power cut. A write changes the visible
+//! copy, and a sync applies it to the durable one.
 
 /// A change of a file that no sync has covered.
 #[derive(Clone, Debug)]
@@ -28,7 +30,7 @@ impl Change {
         }
     }
 
-    /// The part of this change that a later, durable one has not overwritten.
+    /// Returns the parts of this change that a later, durable one has not overwritten.
     fn beside(self, later: &Self) -> Vec<Self> {
         let Self::Data { offset, bytes } = self else {
             return vec![self];
@@ -48,14 +50,14 @@ impl Change {
     }
 }
 
-/// Both sides of a file, and the changes between them.
+/// The visible and the durable content of a file, and the unsynced changes between them.
 #[derive(Clone, Debug, Default)]
 pub struct FileBytes {
     visible: Vec<u8>,
     durable: Vec<u8>,
     /// The unsynced changes, each with the number that the caller gave it.
     pending: Vec<(u64, Change)>,
-    /// How many of the first changes were covered by a sync that failed.
+    /// The number of leading changes in `pending` whose sync has failed. No later sync writes them.
     abandoned: usize,
     generation: u64,
 }
@@ -83,7 +85,7 @@ impl FileBytes {
         &self.durable
     }
 
-    /// Rises with each change of the durable side.
+    /// Returns a counter that rises with each change of the durable content.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
@@ -95,7 +97,7 @@ impl FileBytes {
         &self.pending
     }
 
-    /// Changes the visible side. An empty write only reserves space.
+    /// Changes the visible content. An empty write past offset 0 only preallocates, and is ignored.
     pub fn change(&mut self, number: u64, change: Change) {
         if matches!(&change, Change::Data { offset: 1.., bytes } if bytes.is_empty()) {
             return;
@@ -104,8 +106,8 @@ impl FileBytes {
         self.pending.push((number, change));
     }
 
-    /// Makes the changes durable, except what an earlier sync failed on and what was not written
-    /// again since.
+    /// Makes the changes durable. Bytes whose sync has failed stay unsynced until they are written
+    /// again, because Linux marks their pages clean after a failed `fsync`.
     pub fn sync(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -121,20 +123,21 @@ impl FileBytes {
         self.abandoned = self.pending.len();
     }
 
-    /// A sync failed: what it should have covered may or may not be there, and no later sync
-    /// says so.
+    /// Records a failed sync. The pending changes may or may not survive a crash, even if a later
+    /// sync succeeds.
     pub fn fail_sync(&mut self) {
         self.abandoned = self.pending.len();
     }
 
-    /// Readers see what the disk has, and nothing else will reach it.
+    /// Drops the file from the page cache: reads return the durable content, and the unsynced
+    /// changes are lost.
     pub fn evict(&mut self) {
         self.visible.clone_from(&self.durable);
         self.pending.clear();
         self.abandoned = 0;
     }
 
-    /// Simulates a power cut. `kept` says what of each unsynced change had reached the disk.
+    /// Simulates a power cut. `kept` returns the parts of an unsynced change that reached the disk.
     pub fn crash(&mut self, mut kept: impl FnMut(u64, Change) -> Vec<Change>) {
         if self.pending.is_empty() && self.visible.len() == self.durable.len() {
             return;
@@ -148,7 +151,7 @@ impl FileBytes {
         self.evict();
     }
 
-    /// Damages one byte on both sides; false when readers see none there.
+    /// Flips bits of one byte in both copies. Returns false if `offset` is past the visible end.
     pub(crate) fn flip(&mut self, offset: u64, mask: u8) -> bool {
         for side in [&mut self.durable, &mut self.visible] {
             if let Some(byte) = side.get_mut(offset as usize) {

@@ -1,8 +1,9 @@
-//! What clients ask of the planes: sessions, topology, messages, positions, polls.
+//! The workload of a client of whole nodes: logins, changes of streams and topics, sends, stores of
+//! consumer offsets, and polls.
 //!
-//! Every message carries an id of its own (client, serial), so that a reader's view names the
-//! writer. Ids of streams and topics are learned from a node, as clients of the server do, and
-//! may be stale: that is part of the load.
+//! Each message has a unique id, made of the client's number and a counter, so that an oracle can
+//! tell who wrote a polled message. Like a real client, the workload caches the ids of streams and
+//! topics, so some of its requests name one that has been deleted.
 
 mod groups;
 mod users;
@@ -24,17 +25,18 @@ use crate::options::Options;
 use crate::prng::Prng;
 use crate::requests;
 
-/// Streams at most, without churn.
+/// The maximum number of streams in a run without the option `churn`.
 const STREAMS: usize = 2;
-/// Requests between two looks at the directory.
+/// The number of requests after which a client refreshes its cached ids of streams and topics.
 const DIRECTORY_EVERY: u64 = 15;
-/// Evictions of a member of a consumer group per new client id.
+/// A member of a consumer group takes a new client id after this many evictions.
 const NEW_ID_EVERY: u32 = 16;
 
-/// Stores in a row, which are more than a tiny ring holds.
+/// The number of consecutive offset stores in a burst. It exceeds the prepares that a replica with
+/// tiny limits keeps for repair.
 const BURST: u64 = 40;
 
-/// The user of every client.
+/// The user as which every client first logs in.
 const ROOT_ID: u32 = 0;
 
 /// A client of the planes.
@@ -45,12 +47,12 @@ pub struct PlanesWorkload {
     pub(crate) client: ClientId,
     user_id: u32,
     session: Option<u64>,
-    /// The call that goes on after the login.
+    /// The call that an eviction interrupted. The client repeats it after its next login.
     interrupted: Option<Call>,
     evictions: u32,
-    /// Client ids used so far: another user needs another one.
+    /// The number of client ids used so far. A login as another user needs a new id.
     lives: u32,
-    /// Who it will be after a logout.
+    /// The user as which the client logs in after its next logout.
     next_user: u32,
     membership: Option<Membership>,
     request: u64,
@@ -60,15 +62,15 @@ pub struct PlanesWorkload {
     calls: u64,
     options: Options,
     names: u64,
-    /// Broker times of batches that were read.
+    /// The broker timestamps of polled batches, which polls by timestamp start from.
     times: Vec<u64>,
-    /// The partition and the number of the stores that are left of a burst.
+    /// The partition of the current burst of offset stores, and how many stores remain.
     burst: Option<(PartitionKey, u64)>,
     /// The partition and the consumer of an auto-commit poll that was refused.
     refused_poll: Option<(GroupId, PollCall)>,
 }
 
-/// Times of read batches that are remembered.
+/// The number of broker timestamps that a client remembers.
 const TIMES: usize = 8;
 
 impl PlanesWorkload {
@@ -127,7 +129,7 @@ impl PlanesWorkload {
         self.request(GroupId::METADATA, operation, body.encode())
     }
 
-    /// A name; some are used again on purpose.
+    /// Draws a name. Half come from a small set, so that creations collide.
     fn name(&mut self, prng: &mut Prng, kind: char) -> String {
         if prng.chance(500_000) {
             return format!("{kind}{}", prng.below(4));
@@ -149,7 +151,7 @@ impl PlanesWorkload {
     fn create_topic(&mut self, stream: u32, prng: &mut Prng) -> Call {
         let name = self.name(prng, 't');
         let mut options = TlvBuilder::default();
-        // Half of the topics have neither policy, and so no log on disk.
+        // About half of the topics have no `persisted` policy, and so no prepare log.
         let policy = |prng: &mut Prng| -> &'static [u8] {
             if prng.chance(300_000) {
                 b"persisted"
@@ -277,7 +279,7 @@ impl PlanesWorkload {
         self.metadata(Operation::DeleteSegments, body)
     }
 
-    /// Sets a limit that the run will meet, or raises it out of reach.
+    /// Sets a retention limit that the run will reach, or one that it cannot reach.
     fn change_retention(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
         let (option, value) = match prng.below(4) {
             0 => ("message_expiry", prng.between(1_000_000, 10_000_000)),
@@ -531,11 +533,11 @@ impl PlanesWorkload {
                 self.change_id();
                 return Step::Done;
             }
-            // The twin may have used this number meanwhile.
+            // The other client with this id may have used the request number meanwhile.
             Call::Request { group, .. } if self.options.twins && group.is_metadata() => {
                 return Step::Done;
             }
-            // As the official SDKs do: the old member stays behind.
+            // The official SDKs also take a new id, which leaves the old member in its group.
             _ if self.membership.is_some() && self.evictions.is_multiple_of(NEW_ID_EVERY) => {
                 self.next_user = self.user_id;
                 self.change_id();

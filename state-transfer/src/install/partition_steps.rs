@@ -1,16 +1,19 @@
-//! The steps of a partition install in the order in which they must be durable (chapter 04
-//! section 3.11).
+//! The steps that install a transferred partition, in the order in which they must become durable
+//! (chapter 04 section 3.11).
 //!
-//! The order is the safety argument. Offsets that were handed out are recorded before the
-//! messages that had them go; old segments go before new ones come, so two chains never mix;
-//! indexes come before logs, because a log is what makes a segment exist; and logs come in
-//! ascending order, so that a crash leaves a prefix, which is a valid chain.
+//! The order makes a crash after any step safe:
+//!
+//! - The superblock records the next offset (the *offset frontier*) before any message is deleted,
+//!   so no offset is assigned twice.
+//! - Old segments are deleted before new ones are renamed into place, so the two sets never mix.
+//! - Index files are renamed before log files, because recovery finds a segment by its log file.
+//! - Log files are renamed in ascending order, so a crash leaves a prefix without a gap.
 
 use biplane_wire::{Checksum, Op};
 
 use super::partition::{FrontierWrite, PartitionInstall};
 
-/// One step. Each is durable before the next.
+/// One step of an install. Each must be durable before the next begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InstallStep {
     /// Write the replacing offset files under staging names.
@@ -35,7 +38,7 @@ pub enum InstallStep {
         /// Offset of the next message.
         next_offset: u64,
     },
-    /// Drop the log in memory, its evicted ring and the offset maps.
+    /// Drop the log in memory, the prepares kept for repair, and the consumer offsets.
     ClearMemory,
     /// Delete offset files that are not listed and write those that are, each clamped by
     /// [`PartitionInstall::clamp`]; sync the directory.
@@ -51,8 +54,8 @@ pub enum InstallStep {
     WritePurgeGeneration(u64),
     /// Let the prepare log start with the checkpoint prepare.
     ResetPrepareLog,
-    /// Set the points of the replica. The head is set, not raised: ops above are of a log that
-    /// is gone.
+    /// Set the replica's applied op, commit point and head. The head may move down, because the ops
+    /// above it belong to the replaced log.
     SetPoints {
         /// The applied point becomes at least this, and the head exactly this.
         commit_op: Op,
@@ -68,34 +71,34 @@ pub enum InstallStep {
     RemoveBackup,
 }
 
-/// What follows when a step fails.
+/// What the host must do when a step fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
-    /// Nothing was lost: give the attempt up.
+    /// Nothing has been deleted yet, so abandon this install.
     GiveUp,
-    /// The old segments are gone or going: make the partition empty at the offered frontier and
-    /// transfer again.
+    /// The old segments may be partly deleted. Empty the partition at the offered offset frontier,
+    /// and transfer it again.
     ConvergeEmpty,
-    /// Data that was acknowledged as persisted is gone or going: take the partition out of
+    /// Data that was acknowledged as persisted may be deleted, so take the partition out of
     /// service.
     Fence,
 }
 
 impl PartitionInstall {
-    /// The op the partition is at afterwards.
+    /// Returns the partition's applied op after the install.
     #[must_use]
     pub fn commit_op(&self) -> Op {
         self.commit_op
     }
 
-    /// Offset of the next message afterwards.
+    /// Returns the offset of the next message after the install.
     #[must_use]
     pub fn next_offset(&self) -> u64 {
         self.next_offset
     }
 
-    /// A stored position as it is installed: not beyond the last message, and gone when there
-    /// never was one.
+    /// Limits a consumer offset to that of the last message. Returns `None` if the partition has
+    /// never had a message.
     #[must_use]
     pub fn clamp(&self, offset: u64) -> Option<u64> {
         self.next_offset.checked_sub(1).map(|last| offset.min(last))

@@ -1,5 +1,6 @@
-//! The generic view and the three handshake frames, which share its freedom from rules
-//! (chapter 01 sections 6.1 and 6.22).
+//! The header of a frame whose command is not decoded yet, and the header of the three handshake
+//! frames (chapter 01 sections 6.1 and 6.22). Neither is sealed with a header checksum, and
+//! decoding checks only the command.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -37,7 +38,7 @@ impl Header for GenericHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum HandshakeStatus {
-    /// Go on.
+    /// The acceptor continues the handshake.
     Ok = 0,
     /// The first frame was not a hello.
     UnknownCommand = 1,
@@ -52,7 +53,7 @@ pub enum HandshakeStatus {
 }
 
 impl HandshakeStatus {
-    /// The status of a byte; `None` when undefined, which reads as a rejection.
+    /// Decodes a status byte. Returns `None` for an undefined one, which counts as a rejection.
     #[must_use]
     pub fn from_u8(byte: u8) -> Option<Self> {
         match byte {
@@ -85,7 +86,7 @@ accessors!(HandshakeHeader {
     nonce / set_nonce: [u8; 32],
     /// Keyed hash of the sender; zero when it sends none.
     mac / set_mac: [u8; 32],
-    /// Status byte of a challenge as it stands; anything but zero is a rejection.
+    /// The raw status byte of a challenge. Any value but zero is a rejection.
     status / set_status: u8,
 });
 
