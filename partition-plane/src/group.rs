@@ -450,7 +450,8 @@ impl Group {
                 CommitAction::Purge { generation, start } => {
                     return self.purge.reach_marker(header.op(), generation, start);
                 }
-                // A batch at offset 0 shows that an older primary has purged without a marker.
+                // A batch at offset 0 shows that an Apache Iggy primary has purged without a
+                // marker.
                 CommitAction::OffsetsRestart => return self.purge.reach_batch(header.op()),
                 CommitAction::Diverged(reason) => return self.on_divergence(Some(reason), cx),
             }

@@ -206,8 +206,8 @@ impl Repair {
 
     /// Escalates when a backup keeps rejecting the primary's batches for their offsets, because it
     /// could never acknowledge again by itself. If it lacks messages, it requests a state transfer.
-    /// If it has messages that the primary does not know, it has diverged. Only damage, or an older
-    /// peer as primary, causes either case.
+    /// If it has messages that the primary does not know, it has diverged. Only damage, or an
+    /// Apache Iggy peer as primary, causes either case.
     pub(crate) fn check_refused_batches(
         &mut self,
         part: &mut Partition,

@@ -47,7 +47,8 @@ pub(crate) struct RepairConditions {
     pub(crate) is_locked: bool,
     /// Whether the local messages differ from the group's, or are about to be purged.
     pub(crate) has_obsolete_messages: bool,
-    /// Whether a state transfer is being pulled. A repair request to an older peer would end it.
+    /// Whether a state transfer is being pulled. A repair request to an Apache Iggy peer would end
+    /// it.
     pub(crate) is_pulling: bool,
     /// Whether the replica is in status Normal, and has compared its messages with the group's.
     pub(crate) is_up_to_date: bool,

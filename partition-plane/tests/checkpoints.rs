@@ -282,7 +282,8 @@ fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_
 #[test]
 fn longer_segment_with_another_start_is_pulled_whole() {
     let mut world = filled(3);
-    // As beside an older peer: after a jump the new messages would have a segment of their own.
+    // As beside an Apache Iggy peer: after a jump the new messages would have a segment of their
+    // own.
     for node in &mut world.nodes {
         node.conditions.features.jumps = false;
     }

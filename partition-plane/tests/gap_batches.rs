@@ -101,7 +101,7 @@ fn cluster(layouts: [Layout; 3], durability: DurabilityPolicy, end: u64) -> Worl
         world.nodes[node].disk = folder(&world, node, layout, end);
         world.nodes[node].options.stopped_cleanly = true;
         world.nodes[node].options.scrub_bytes_per_second = 0;
-        // As beside an older peer, until `allow_jumps`.
+        // As beside an Apache Iggy peer, until `allow_jumps`.
         world.nodes[node].conditions.features.jumps = false;
     }
     (0..3).for_each(|node| start(&mut world, node));

@@ -22,7 +22,7 @@ fn world() -> World {
     World::new(3, Limits::tiny(), spec(options), 1)
 }
 
-/// What an older peer that is away will be offered is hashed meanwhile, once; then it is read
+/// What an Apache Iggy peer that is away will be offered is hashed meanwhile, once; then it is read
 /// once more, to be sent.
 #[test]
 fn segments_are_hashed_while_a_peer_is_away() {
@@ -94,7 +94,7 @@ fn a_transfer_goes_on_after_a_write_that_failed() {
 #[test]
 fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
     let mut world = world();
-    // As beside an older peer: only then does a backup delete by itself.
+    // As beside an Apache Iggy peer: only then does a backup delete by itself.
     for node in &mut world.nodes {
         node.conditions.features.retention_markers = false;
     }

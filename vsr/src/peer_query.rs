@@ -23,9 +23,9 @@ use biplane_wire::{
 use crate::config::Config;
 use crate::quorum::ReplicaSet;
 
-// The flags in the nonce of an answer. An older peer sets none of them. `POSITIONS` and `REPORTS`
-// say that the sender's release tracks positions and exchanges node reports. `LOST_VIEWS` says that
-// it may have forgotten a view in which it voted.
+// The flags in the nonce of an answer. An Apache Iggy peer sets none of them. `POSITIONS` and
+// `REPORTS` say that the sender's release tracks positions and exchanges node reports. `LOST_VIEWS`
+// says that it may have forgotten a view in which it voted.
 const ANSWER: u8 = 1;
 const NOT_MEMBER: u8 = 1 << 1;
 const BLANK: u8 = 1 << 2;
@@ -75,10 +75,10 @@ pub struct Standing {
     pub membership: Membership,
     /// Whether it has neither a log nor state.
     pub is_empty: bool,
-    /// Whether its status is Normal. This is assumed for an older peer.
+    /// Whether its status is Normal. This is assumed for an Apache Iggy peer.
     pub is_normal: bool,
     /// How far its state reaches, in the plane's own unit, or another value that the plane chose to
-    /// send. It is `None` for an older peer.
+    /// send. It is `None` for an Apache Iggy peer.
     pub extent: Option<u64>,
     /// Whether its release tracks the position of a log in memory. Other releases restart such a
     /// log at op 0.

@@ -218,7 +218,7 @@ impl MetadataPlane {
             && self.replica.op_head() == self.replica.commit_min()
             // In the core's queue, `is_in_flight` would not see the plane's own proposal.
             && self.replica.status().requests_queued == 0
-            // An older peer might not apply a change that no client has requested.
+            // An Apache Iggy peer might not apply a change that no client has requested.
             && !self.liveness.has_older_peer()
     }
 

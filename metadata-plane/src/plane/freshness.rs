@@ -7,9 +7,9 @@
 //! acknowledged op is then at or below the primary's commit point or the local head, and the state
 //! is current once that op is applied. Requests that arrive together share one round of queries.
 //!
-//! A primary that is an older peer builds a state transfer offer for every query, so it is not
-//! queried. The local head then replaces its commit point, which can miss an op whose prepare is
-//! still in flight.
+//! A primary that is an Apache Iggy peer builds a state transfer offer for every query, so it is
+//! not queried. The local head then replaces its commit point, which can miss an op whose prepare
+//! is still in flight.
 
 use std::collections::VecDeque;
 

@@ -154,7 +154,7 @@ impl PeerLiveness {
         peer.last_normal =
             (last_answer.is_normal && !peer.is_amnesic).then_some((last_answer.view, now));
         // The metadata plane uses the answer's `extent` field for the bits of the lost links. An
-        // older peer sends none.
+        // Apache Iggy peer sends none.
         peer.has_lost = last_answer.extent.unwrap_or(0);
         peer.last_answer = Some(last_answer);
         peer.supports_queries = Some(last_answer.extent.is_some());
@@ -194,8 +194,8 @@ impl PeerLiveness {
         self.asked_at = now;
         let is_pulling = replica.transfer_stage() != TransferStage::Idle;
         for to in self.connected.iter() {
-            // An older primary builds a new offer for each query, which replaces the one that is
-            // being fetched. Its heartbeats already show that it is alive.
+            // An Apache Iggy primary builds a new offer for each query, which replaces the one that
+            // is being fetched. Its heartbeats already show that it is alive.
             let skips_query = is_pulling || to == replica.primary() && self.asked.contains(to);
             if self.peers[usize::from(to.0)].supports_queries == Some(true) || !skips_query {
                 self.asked.insert(to);
@@ -237,8 +237,8 @@ impl PeerLiveness {
     }
 
     /// Returns the peers that a read index round must still query, or `None` once `peers_in_view`,
-    /// which have confirmed this replica's view, form a quorum that includes the primary. An older
-    /// primary is never queried, and counts by its heartbeats.
+    /// which have confirmed this replica's view, form a quorum that includes the primary. An Apache
+    /// Iggy primary is never queried, and counts by its heartbeats.
     pub(super) fn missing_from(
         &self,
         mut peers_in_view: ReplicaSet,

@@ -75,8 +75,8 @@ impl MetadataPlane {
         logged.chain(self.waiters.operations()).any(predicate)
     }
 
-    /// Whether there are stale grants that the primary may remove now. It does not while an older
-    /// peer is connected, which might not apply an `UpdatePermissions` that no client made.
+    /// Whether there are stale grants that the primary may remove now. It does not while an Apache
+    /// Iggy peer is connected, which might not apply an `UpdatePermissions` that no client made.
     fn can_remove_stale_grants(&self) -> bool {
         !self.stale_grants.is_empty()
             && !self.liveness.has_older_peer()

@@ -96,7 +96,7 @@ pub(crate) fn batches_with_size(
 }
 
 /// A virtual segment of gap batches, generated as it is read. A state transfer sends it in place of
-/// skipped offsets to an older peer, which accepts only contiguous segments.
+/// skipped offsets to an Apache Iggy peer, which accepts only contiguous segments.
 #[derive(Debug, Clone)]
 pub(crate) struct GapSegment {
     pub(crate) partition: u32,

@@ -30,7 +30,7 @@ pub(crate) enum RemovalReason {
     /// The partition's log has committed a drop marker.
     Dropped,
     /// Retention is due by topic options that a read index has confirmed, and the log cannot carry
-    /// a drop marker, for example because of an older peer.
+    /// a drop marker, for example because of an Apache Iggy peer.
     DueUnlogged,
     /// The segment manifest (`segments.end`) records that their removal had begun before a restart.
     RemovalResumed,

@@ -103,8 +103,8 @@ impl Group {
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
         let part = &mut self.part;
         let syncer = &mut self.storage.syncer;
-        // The replica now has a primary's state, so it need not ask an older primary for its base:
-        // the messages that it already had at op 0.
+        // The replica now has a primary's state, so it need not ask an Apache Iggy primary for its
+        // base: the messages that it already had at op 0.
         self.older_primary.on_base_known();
         syncer.schedule_now(cx);
         for key in part.state.offsets.keys() {
@@ -135,7 +135,7 @@ impl Group {
         cx: &mut Context,
     ) {
         let Partition { replica, state, .. } = &self.part;
-        // An older peer never sends a query for positions.
+        // An Apache Iggy peer never sends a query for positions.
         if vsr::PeerQuery::is_for_positions(request) {
             cx.peers.mark_current_release(from);
         }
@@ -223,8 +223,8 @@ impl Group {
             view: replica.view(),
             commit_max: replica.commit_max(),
             caught_up_primary: may_offer && has_offerable_files,
-            // An older peer keeps asking a primary with an empty log until it gets a permanent
-            // refusal, which is the answer for a partition without a directory.
+            // An Apache Iggy peer keeps asking a primary with an empty log until it gets a
+            // permanent refusal, which is the answer for a partition without a directory.
             has_directory: !is_empty || cx.peers.current_release().contains(peer),
             repairing: self.repair.requester().has_session(),
             // The provider refuses for now while a purge, an install or a split uses the files. The

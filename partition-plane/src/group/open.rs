@@ -129,7 +129,8 @@ impl Group {
         replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
         // A partial replica, whose install was interrupted, votes but starts no view.
         replica.set_partial(recovered.is_install_unfinished && part.state.has_prepare_log());
-        // An older primary may have had messages at op 0 (its base), which this replica may lack.
+        // An Apache Iggy primary may have had messages at op 0 (its base), which this replica may
+        // lack.
         let may_lack_base = in_memory
             && opening.start_kind == StartKind::MayHaveRun
             && replica.commit_min() == Op::ZERO;

@@ -5,8 +5,8 @@
 //! the primary, or by winning an election.
 //!
 //! The *base* of a log is the state from which it begins. It need not be empty: a primary that is
-//! an older peer restarts its log at op 0 and keeps its messages, and an election may declare the
-//! winner's files to be a new base.
+//! an Apache Iggy peer restarts its log at op 0 and keeps its messages, and an election may declare
+//! the winner's files to be a new base.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -157,7 +157,7 @@ impl Group {
         let Some(action) = action else {
             return false;
         };
-        // A peer whose answer has no position is an older peer.
+        // A peer whose answer has no position is an Apache Iggy peer.
         if vsr::PeerQuery::shows_positions(header) {
             cx.peers.mark_current_release(header.frame.replica())
         } else {
@@ -174,8 +174,8 @@ impl Group {
         true
     }
 
-    /// Treats the local state as the state at op 0, to follow a primary that is an older peer. It
-    /// acts only once all applied ops are flushed, because it drops them from memory.
+    /// Treats the local state as the state at op 0, to follow a primary that is an Apache Iggy
+    /// peer. It acts only once all applied ops are flushed, because it drops them from memory.
     fn attach_at_op_zero(&mut self, cx: &mut Context) {
         if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
             return;

@@ -42,12 +42,12 @@ impl LagStatus {
     }
 }
 
-/// Returns the connected peers that understand peer queries. An older peer would mistake each query
-/// for a state transfer request, and build an offer.
+/// Returns the connected peers that understand peer queries. An Apache Iggy peer would mistake each
+/// query for a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
     // The host names the peers that start a state transfer as soon as repair finds an op gone.
     // Others have shown on their link that their release keeps checkpoints. Either is evidence that
-    // a peer is not an older peer.
+    // a peer is not an Apache Iggy peer.
     let know_queries = cx.peers.quick_to_transfer.union(cx.peers.current_release());
     know_queries.minus(cx.peers.disconnected())
 }

@@ -101,7 +101,7 @@ impl Group {
             || !self.part.replica.is_member()
     }
 
-    /// Whether messages before the log may be missing here. That includes those that an older
+    /// Whether messages before the log may be missing here. That includes those that an Apache Iggy
     /// primary already had at op 0 (its base).
     pub(super) fn may_lack_messages(&self) -> bool {
         self.part.state.lacks_messages() || self.older_primary.may_lack_base_state()

@@ -427,8 +427,9 @@ impl Group {
             .repair
             .check_refused_batches(&mut self.part, &self.transfer, cx);
         self.escalate(escalation, cx);
-        // If the primary has committed nothing, it may be an older peer, and a detached replica
-        // first asks it what state it had at op 0. One whose install was interrupted need not ask.
+        // If the primary has committed nothing, it may be an Apache Iggy peer, and a detached
+        // replica first asks it what state it had at op 0. One whose install was interrupted need
+        // not ask.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
         if self.part.needs_state_transfer() && replica.is_normal() && may_pull {

@@ -36,8 +36,8 @@ pub(crate) enum CommitAction {
         generation: u64,
         start: u64,
     },
-    /// The op is a batch at offset 0 from a primary that purges without a marker, such as an older
-    /// peer, so the purge must run first.
+    /// The op is a batch at offset 0 from a primary that purges without a marker, such as an Apache
+    /// Iggy peer, so the purge must run first.
     OffsetsRestart,
     /// The op contradicts this replica's log or messages.
     Diverged(Divergence),

@@ -37,7 +37,7 @@ impl StoredMessageStatus {
     }
 
     /// Whether the partition already had messages at op 0. That happens when the log comes from an
-    /// older peer as primary, which restarts its log at op 0 and keeps its messages.
+    /// Apache Iggy peer as primary, which restarts its log at op 0 and keeps its messages.
     pub(crate) fn has_messages_at_op_zero(&self) -> bool {
         self.has_messages_at_op_zero
     }

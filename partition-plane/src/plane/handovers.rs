@@ -366,7 +366,7 @@ impl PartitionPlane {
         let config = part.replica.config();
         if age.is_multiple_of(ASK_TICKS) {
             let request = attempt.query.request(config);
-            // An older peer would mistake each query for a state transfer request.
+            // An Apache Iggy peer would mistake each query for a state transfer request.
             let peers = ReplicaSet::all(config.replica_count).without(config.replica);
             for peer in peers
                 .minus(self.cx.peers.disconnected())
@@ -409,7 +409,7 @@ impl PartitionPlane {
             attempt.ready.insert(from);
         }
         let quorum = Quorums::new(replica.config().replica_count).view_change;
-        // Older peers are not queried, and are assumed to vote. The 1 is this replica.
+        // Apache Iggy peers are not queried, and are assumed to vote. The 1 is this replica.
         let voters = attempt.ready.union(self.cx.peers.older()).len() + 1;
         if successor.is_some_and(|it| attempt.ready.contains(it)) && voters >= quorum {
             self.hand_over(group);

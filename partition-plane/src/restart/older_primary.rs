@@ -126,9 +126,9 @@ impl OlderPrimaryQuery {
         })
     }
 
-    /// Compares the messages of an older primary with the local ones. `older` is the status in its
-    /// answer, and `has_offered` says whether that answer was an offer of a state transfer, which
-    /// the header calls `available`.
+    /// Compares the messages of an Apache Iggy primary with the local ones. `older` is the status
+    /// in its answer, and `has_offered` says whether that answer was an offer of a state transfer,
+    /// which the header calls `available`.
     fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> QueryAction {
         let has_log = older.commit_max > Op::ZERO;
         // A primary with a log is compared with an empty base, and any other with the local

@@ -8,9 +8,9 @@
 //! with an offset only in other partitions keeps all segments. *Strict* retention removes them
 //! anyway, and reports the messages that were skipped.
 //!
-//! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
-//! understand it, or on a full disk, where the marker may wait for the very write that needs the
-//! space.
+//! A replica acts on its own pass only if the log cannot carry the marker: when Apache Iggy peers
+//! do not understand it, or on a full disk, where the marker may wait for the very write that needs
+//! the space.
 
 mod remover;
 pub(crate) mod rule;

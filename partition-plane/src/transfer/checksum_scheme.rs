@@ -2,8 +2,8 @@
 //!
 //! A digest is a hash of all bytes. Every peer understands it, but after a restart the segment may
 //! have to be read to compute it. A sum adds up the batch checksums and is kept up to date at no
-//! cost, but older peers do not know it. The *scheme* is the choice between the two, and applies to
-//! a whole offer.
+//! cost, but Apache Iggy peers do not know it. The *scheme* is the choice between the two, and
+//! applies to a whole offer.
 
 use biplane_state_transfer::{PARTITION_TOTAL_BYTES_MAX, artifact_kind, asks_for_sums};
 use biplane_wire::{MANIFEST_ENTRIES_MAX, ManifestEntry, RequestStateTransferHeader};

@@ -244,8 +244,8 @@ impl Install {
         }
     }
 
-    /// Returns the purge generation of the new state. An older peer may lack a purge that the local
-    /// prepare log has irrevocably passed.
+    /// Returns the purge generation of the new state. An Apache Iggy peer may lack a purge that the
+    /// local prepare log has irrevocably passed.
     fn generation(&self, part: &Partition) -> u64 {
         let passed = if part.state.has_memory_log() {
             0
@@ -380,7 +380,7 @@ impl Install {
                 };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
-                // An older peer as primary restarts its log at op 0, and keeps its messages.
+                // An Apache Iggy peer as primary restarts its log at op 0, and keeps its messages.
                 if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
                     part.state.stored_messages.record_messages_at_op_zero();
                 }

@@ -43,7 +43,7 @@ impl LastBatch {
     /// Whether `batch`, from the segment walk of a pulled segment, contains this batch's last
     /// offset but is a different batch. `latest` is the highest timestamp of that segment so far.
     /// It is accepted too, because `of` may have taken a segment's highest timestamp. The two
-    /// differ if an older peer was the primary and its clock went backwards.
+    /// differ if an Apache Iggy peer was the primary and its clock went backwards.
     pub(super) fn is_contradicted_by(self, batch: &WalkedBatch, latest: u64) -> bool {
         let end = batch.base_offset.saturating_add(batch.message_count.into());
         let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);

@@ -483,8 +483,8 @@ impl Transfer {
             .listed(offer, part)
             .ok_or(OfferRefusal::SegmentGone)?;
         let mut walked: Vec<_> = listed.iter().map(SegmentSource::walked).collect();
-        // Allow gaps between segments only if all replicas understand offset jumps. At an older
-        // peer, a gap would be messages that it has lost.
+        // Allow gaps between segments only if all replicas understand offset jumps. At an Apache
+        // Iggy peer, a gap would be messages that it has lost.
         if cx.peers.all_support_jumps {
             for at in 1..walked.len() {
                 walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);

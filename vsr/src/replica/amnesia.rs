@@ -290,7 +290,7 @@ impl Replica {
     }
 
     /// Handles a `RangeEvicted` frame, by which a peer says that it lacks the requested prepares.
-    /// That may show that an older peer has no log.
+    /// That may show that an Apache Iggy peer has no log.
     pub fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.on_range_evicted(header);
@@ -328,8 +328,9 @@ impl Replica {
         if to == self.config.replica || query.answered().contains(to) {
             return;
         }
-        // An older peer's answer does not show whether it has a log. A replica that may lead the
-        // first view asks for the log first, so that this answer arrives before the query can end.
+        // An Apache Iggy peer's answer does not show whether it has a log. A replica that may lead
+        // the first view asks for the log first, so that this answer arrives before the query can
+        // end.
         if amnesia.is_blank() && self.is_primary_by_view_number() {
             let mut header = RequestPreparesHeader::new(Command::RequestPrepares);
             header.frame.set_cluster(self.config.cluster);

@@ -105,14 +105,15 @@ impl Replica {
         let is_known =
             |it: &Vote| it.replica == own || in_memory.peers_with_positions.contains(it.replica);
         // An empty merged log is not conclusive if this replica has state, or if a voter may be an
-        // older peer, which votes with an empty log although it has state.
+        // Apache Iggy peer, which votes with an empty log although it has state.
         let hides_state = merged.head == Op::ZERO && (extent > 0 || !votes.iter().all(is_known));
         hides_state || may_have_forked(votes)
     }
 
     /// Queries the positions of those `peers` whose answers this replica needs. The primary-elect,
     /// and a replica that ranks its peers, ask all of them. Any other replica asks only the
-    /// primary-elect, and only if it is not a member and the primary-elect may be an older peer.
+    /// primary-elect, and only if it is not a member and the primary-elect may be an Apache Iggy
+    /// peer.
     pub(super) fn ask_positions<P>(&mut self, peers: ReplicaSet, cx: &mut Context<'_, P>) {
         let Some(in_memory) = &self.in_memory else {
             return;
@@ -202,8 +203,8 @@ impl Replica {
             && candidate.is_older_and_ahead
             && self.view_is_durable()
         {
-            // An older primary-elect needs a quorum of `DoViewChange` messages, even from replicas
-            // that are not members.
+            // An Apache Iggy primary-elect needs a quorum of `DoViewChange` messages, even from
+            // replicas that are not members.
             self.send_empty_vote(cx.out);
         }
     }
@@ -229,8 +230,8 @@ impl Replica {
         }
     }
 
-    /// Whether an older peer should lead in place of this replica, judged by its commit point or
-    /// the extent of its state. `has_offered` says whether it offered state for a transfer.
+    /// Whether an Apache Iggy peer should lead in place of this replica, judged by its commit point
+    /// or the extent of its state. `has_offered` says whether it offered state for a transfer.
     fn is_behind_older_peer(&self, older: &Standing, has_offered: bool, extent: u64) -> bool {
         let own = self.position().op;
         let commit = older.commit_max;

@@ -203,9 +203,9 @@ impl Replica {
         self.broadcast(&message, out);
     }
 
-    /// Sends the `DoViewChange` of an empty log to a primary-elect that is an older peer. Such a
-    /// peer cannot elect by position, so it needs a quorum of votes even from replicas that are not
-    /// members.
+    /// Sends the `DoViewChange` of an empty log to a primary-elect that is an Apache Iggy peer.
+    /// Such a peer cannot elect by position, so it needs a quorum of votes even from replicas that
+    /// are not members.
     pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);

@@ -126,8 +126,8 @@ pub(crate) struct Amnesia {
     is_empty: bool,
     /// Whether the caller's marker is durable. The replica must not write anything before that.
     is_marker_durable: bool,
-    /// The peers that need no further check for a log. An older peer that knows of no commit is
-    /// added only when it answers `RangeEvicted`, because its answer to the query does not show
+    /// The peers that need no further check for a log. An Apache Iggy peer that knows of no commit
+    /// is added only when it answers `RangeEvicted`, because its answer to the query does not show
     /// whether it has a log.
     without_log: ReplicaSet,
     /// The peers that were blank before this replica restarted. They still count as blank while
@@ -237,9 +237,9 @@ impl Amnesia {
             return false;
         };
         let from = header.frame.replica();
-        // An older peer starts without querying its peers. A client can send nothing else until its
-        // login has committed. So while the peer knows of no commit, it has acknowledged a login at
-        // most. It then counts as blank, and the first boot continues.
+        // An Apache Iggy peer starts without querying its peers. A client can send nothing else
+        // until its login has committed. So while the peer knows of no commit, it has acknowledged
+        // a login at most. It then counts as blank, and the first boot continues.
         let is_older = standing.extent.is_none();
         if is_older && self.may_be_first_boot() && standing.commit_max == Op::ZERO {
             standing.membership = Membership::Blank;

@@ -31,7 +31,7 @@ pub(crate) struct Candidate {
     /// Whether the replica has durably recorded the current view, and is not amnesic. Only then
     /// does its answer count.
     pub(crate) is_in_view: bool,
-    /// Whether the replica is an older peer with more data than this one. Such a peer has no
+    /// Whether the replica is an Apache Iggy peer with more data than this one. Such a peer has no
     /// position, and can be elected only by `DoViewChange` messages.
     pub(crate) is_older_and_ahead: bool,
 }
@@ -92,8 +92,8 @@ impl Census {
     }
 }
 
-/// Returns the replica that should lead. In order of precedence, that is an older peer that is
-/// ahead, a replica without a position that has more data than all with one, or the highest
+/// Returns the replica that should lead. In order of precedence, that is an Apache Iggy peer that
+/// is ahead, a replica without a position that has more data than all with one, or the highest
 /// position. The last candidate wins a tie.
 pub(crate) fn best_candidate(candidates: &[Candidate], quorum: u8) -> ReplicaId {
     let has_position = |it: &&Candidate| it.position.op > Op::ZERO;

@@ -29,7 +29,7 @@ fn h05_prepare_named_by_the_adopted_log_is_taken_below_the_head() {
     assert_eq!(backup.replica.repair_need(), None);
 }
 
-/// H5 without headers: the `StartView` of an older primary has only numbers.
+/// H5 without headers: the `StartView` of an Apache Iggy primary has only numbers.
 #[test]
 fn h05_prepare_that_links_to_its_neighbour_is_taken_below_the_head() {
     let log = frames::chain(1, 1, 8, Checksum::ZERO, 1);

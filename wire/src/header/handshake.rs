@@ -1,5 +1,5 @@
 //! The header of a frame whose command is not decoded yet, and the header of the three handshake
-//! frames (chapter 01 sections 6.1 and 6.22). Neither is sealed with a header checksum, and
+//! frames (chapter 01 sections 6.1 and 6.22). Neither carries a frame seal, and
 //! decoding checks only the command.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

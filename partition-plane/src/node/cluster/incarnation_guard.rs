@@ -4,7 +4,7 @@
 //! created again. It restarts with the old group, and hears from the new one before its metadata
 //! says that they differ. It would acknowledge ops of a log that is not its own, and lose them when
 //! its metadata catches up. Barriers prevent that, but each protects only its own link. This guard
-//! is for older peers, which send no barriers, and for frames from a link that has ended.
+//! is for Apache Iggy peers, which send no barriers, and for frames from a link that has ended.
 //!
 //! After a deletion, a new group starts far above the views of the old one (see `CreatedViews` in
 //! the metadata plane). So a frame from a far higher view begins a *wait*: such frames are dropped
