@@ -8,7 +8,7 @@ use core::time::Duration;
 pub const NONCE_LENGTH: usize = 32;
 
 /// Bytes of a message authentication code (chapter 02 section 1).
-pub const MAC_LENGTH: usize = 32;
+pub(crate) const MAC_LENGTH: usize = 32;
 
 /// Bytes of the value exported from a TLS session (chapter 02 section 7.4).
 pub const EXPORTER_LENGTH: usize = 32;
@@ -30,7 +30,7 @@ pub const HANDSHAKE_GRACE: Duration = Duration::from_secs(10);
 
 /// What is added to the grace period before a pending dial, or a slot of an inbound handshake, is
 /// given up although nothing reported its end.
-pub const SLOT_EXPIRY_MARGIN: Duration = Duration::from_secs(5);
+pub(crate) const SLOT_EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
 /// Inbound handshakes a node keeps in flight; one more connection is closed at once, without a
 /// byte (chapter 02 section 2.3).
@@ -39,7 +39,7 @@ pub const INBOUND_HANDSHAKES_MAX: usize = 256;
 /// Age at which a pending dial or an inbound slot expires, for a given grace period: 15 s with
 /// the default (chapter 02 sections 2.2 and 2.3).
 #[must_use]
-pub const fn slot_expiry(handshake_grace: Duration) -> Duration {
+pub(crate) const fn slot_expiry(handshake_grace: Duration) -> Duration {
     handshake_grace.saturating_add(SLOT_EXPIRY_MARGIN)
 }
 

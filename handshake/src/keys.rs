@@ -62,7 +62,7 @@ pub enum SecretError {
 /// # Errors
 ///
 /// [`SecretError::TooShort`] or [`SecretError::Equal`].
-pub fn check_secrets(shared: &str, previous: &str) -> Result<(), SecretError> {
+pub(crate) fn check_secrets(shared: &str, previous: &str) -> Result<(), SecretError> {
     for (slot, secret) in [(KeySlot::Current, shared), (KeySlot::Previous, previous)] {
         let length = secret.len();
         if length != 0 && length < SECRET_LENGTH_MIN {

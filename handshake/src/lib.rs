@@ -56,12 +56,12 @@ mod transcript;
 
 pub use acceptor::{Acceptor, AwaitFinish, HelloOutcome, Rejection};
 pub use constants::{
-    ALPN, EXPORTER_LABEL, EXPORTER_LENGTH, HANDSHAKE_GRACE, INBOUND_HANDSHAKES_MAX, MAC_LENGTH,
-    NONCE_LENGTH, SECRET_LENGTH_MIN, SLOT_EXPIRY_MARGIN, slot_expiry,
+    ALPN, EXPORTER_LABEL, EXPORTER_LENGTH, HANDSHAKE_GRACE, INBOUND_HANDSHAKES_MAX, NONCE_LENGTH,
+    SECRET_LENGTH_MIN,
 };
 pub use dialer::{AfterHello, AwaitChallenge, Dialer, Finish};
 pub use frame::Frame;
-pub use keys::{KeySlot, Keys, SecretError, check_secrets};
+pub use keys::{KeySlot, Keys, SecretError};
 pub use link::{Channel, Established, Identity, cluster_id};
 pub use machine::{Action, Machine, Then};
 pub use reject::{RejectReason, SetupError};

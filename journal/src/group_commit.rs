@@ -58,11 +58,11 @@ pub use self::mirror::{MirrorContent, Mirrors};
 pub use self::replay::{Overlay, Replay, ReplayError, ReplayedView};
 
 /// Bytes of one redo file by default.
-pub const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;
+pub(crate) const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;
 
 /// Largest write that is gathered, in bytes: a cloud volume takes longer for the two more copies
 /// of a larger one than for a sync of its own.
-pub const GATHERED_BYTES_MAX: u64 = 256 << 10;
+pub(crate) const GATHERED_BYTES_MAX: u64 = 256 << 10;
 /// A write of up to this many bytes is always gathered.
 const SMALL_BYTES: u64 = 16 << 10;
 

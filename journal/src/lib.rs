@@ -77,14 +77,12 @@
 mod blocking_disk;
 mod buffer;
 mod disk;
-// Public only so that the simulator can share it.
 pub mod disk_model;
 mod group_commit;
 mod memory_disk;
 mod path;
 mod record;
 mod recovery;
-// Public only so that the planes and the server can share it.
 pub mod retry;
 mod scan;
 mod snapshot_file;
@@ -102,10 +100,8 @@ pub use disk::{
     DiskRequest, DiskVerb, DiskView, QueueId, ReadFileError, read_file,
 };
 pub use group_commit::{
-    GATHERED_BYTES_MAX, GroupCommit, GroupCommitConfig, Overlay, REDO_FILE_BYTES_DEFAULT, Replay,
-    ReplayError, ReplayedView,
+    GroupCommit, GroupCommitConfig, Overlay, Replay, ReplayError, ReplayedView,
 };
-// Public only so that the partition plane can share them.
 pub use group_commit::{MirrorContent, Mirrors};
 pub use memory_disk::{Fate, Fault, MemoryDisk, SECTOR_BYTES, Unsynced, UnsyncedKind};
 pub use path::{DiskPath, NAME_BYTES_MAX, PATH_BYTES_MAX, PathError};
@@ -115,19 +111,19 @@ pub use recovery::{
 };
 pub use scan::read_around_damage;
 pub use snapshot_file::{
-    Pairing, PairingError, SNAPSHOT_TRAILER_BYTES, SnapshotFile, SnapshotFileError, check_pairing,
-    open_snapshot, snapshot_chunks, snapshot_trailer,
+    Pairing, PairingError, SnapshotFile, SnapshotFileError, check_pairing, open_snapshot,
+    snapshot_chunks, snapshot_trailer,
 };
 pub use superblock::{
-    Identity, RECORD_BYTES, RECORD_BYTES_SHORT, SUPERBLOCK_BYTES, SuperblockDecodeError,
-    SuperblockRecord, decode_superblock, encode_superblock,
+    Identity, SUPERBLOCK_BYTES, SuperblockDecodeError, SuperblockRecord, decode_superblock,
+    encode_superblock,
 };
 pub use superblock_file::{
     LoadedSuperblock, Persist, RETRY_TICKS_MAX, SuperblockCopy, SuperblockError, SuperblockFile,
     load_superblock,
 };
 pub use wal::{AppendRefusal, Wal, WalError, WalOutput};
-pub use wal_config::{JOURNAL_SLOTS_DEFAULT, PARTITION_LOG_BYTES_DEFAULT, WalConfig};
+pub use wal_config::{JOURNAL_SLOTS_DEFAULT, WalConfig};
 pub use witness::{WITNESS_SUFFIX, Witnessing};
 
 /// The example of the README, kept compiling.

@@ -17,7 +17,7 @@ use crate::disk::Chunk;
 use crate::superblock::SuperblockRecord;
 
 /// Length of the trailer.
-pub const SNAPSHOT_TRAILER_BYTES: usize = 20;
+pub(crate) const SNAPSHOT_TRAILER_BYTES: usize = 20;
 
 const TRAILER_MAGIC: u32 = 0x4953_4E50;
 

@@ -12,9 +12,9 @@ use zerocopy::little_endian::{U16, U32, U64, U128};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// Length of a record.
-pub const RECORD_BYTES: usize = 66;
+pub(crate) const RECORD_BYTES: usize = 66;
 /// Length of a record without offset frontier, written by older builds.
-pub const RECORD_BYTES_SHORT: usize = 58;
+pub(crate) const RECORD_BYTES_SHORT: usize = 58;
 /// Length of a superblock file.
 pub const SUPERBLOCK_BYTES: usize = ENVELOPE_BYTES + RECORD_BYTES + SEAL_BYTES;
 

@@ -12,9 +12,6 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// Default of `journal_slots`.
 pub const JOURNAL_SLOTS_DEFAULT: u64 = 1024;
 
-/// Default byte budget of the prepare log of a partition.
-pub const PARTITION_LOG_BYTES_DEFAULT: u64 = 256 << 20;
-
 /// What a [`Wal`](crate::Wal) is opened with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalConfig {

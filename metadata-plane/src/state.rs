@@ -97,7 +97,10 @@ impl Applied {
 /// # Errors
 ///
 /// The decoding error. Such a prepare must not enter the log.
-pub fn decode_prepared(operation: Operation, body: &[u8]) -> Result<MetadataBody<'_>, DecodeError> {
+pub(crate) fn decode_prepared(
+    operation: Operation,
+    body: &[u8],
+) -> Result<MetadataBody<'_>, DecodeError> {
     let decoded = MetadataBody::decode(operation, body)?;
     if let MetadataBody::CreatePersonalAccessToken(token) = &decoded
         && std::str::from_utf8(token.token_hash).is_err()

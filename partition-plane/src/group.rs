@@ -191,12 +191,6 @@ impl Group {
         }
     }
 
-    /// Forgets the highest offset that polls have returned to a consumer group here, because no
-    /// member reads this partition any more.
-    pub(crate) fn forget_served(&mut self, consumer_group: u32) {
-        self.polls.forget_served(Some(consumer_group));
-    }
-
     /// Whether a frame has to be parked until this dormant partition has created its files. Frames
     /// that bring no ops, such as those of an election with empty logs, pass.
     pub(crate) fn parks_frame(&self, frame: &ReplicaFrame) -> bool {

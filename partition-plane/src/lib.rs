@@ -197,7 +197,7 @@ mod format {
     pub(crate) mod payload_api;
     pub mod poll;
     pub(crate) mod poll_reply;
-    pub mod purge_record;
+    pub(crate) mod purge_record;
     pub(crate) mod range_request;
     pub(crate) mod removal;
     pub(crate) mod reply;
@@ -228,10 +228,10 @@ mod node {
 /// The replicated log of one partition and what its operations mean.
 mod log {
     pub(crate) mod acks;
-    pub mod admission;
+    pub(crate) mod admission;
     mod client_table;
     pub(crate) mod commit;
-    pub mod dedup;
+    pub(crate) mod dedup;
     mod gaps;
     pub(crate) mod lease;
     pub(crate) mod login_window;
@@ -301,8 +301,7 @@ pub use format::payload_api::send_request;
 pub use format::poll::Strategy;
 pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
 pub use format::{
-    batch, cipher, consumer_offsets, gap, offset_request, poll, purge_record, restore_jump,
-    segments, status,
+    batch, cipher, consumer_offsets, gap, offset_request, poll, restore_jump, segments, status,
 };
 pub use group::QueueUse;
 pub use group::export::{Extent, Standing, SyncProgress};
@@ -310,7 +309,6 @@ pub use group::preconditions::Prospect;
 pub use group::recency::Recency;
 pub use group::{Kept, MemoryUse, PollSource};
 pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
-pub use log::{admission, dedup};
 pub use node::cluster::clock::MajorityClock;
 pub use node::cluster::peer_record::PeerRecord;
 pub use node::context::WorkCounts;

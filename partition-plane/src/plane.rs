@@ -552,12 +552,4 @@ impl PartitionPlane {
     pub(super) fn record_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
         self.cx.disk.set_preallocating(group, is_preallocating);
     }
-
-    /// Forgets the highest offset that polls have returned to a consumer group here, because the
-    /// consumer that polled is gone.
-    pub fn forget_served(&mut self, group: GroupId, consumer_group: u32) {
-        if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
-            running.forget_served(consumer_group);
-        }
-    }
 }

@@ -42,11 +42,7 @@ mod view;
 
 pub use budget::Budget;
 pub use ignored_arguments::{HeldOp, NoHistory};
-pub use limits::{
-    CHUNK_MAX_DEFAULT, CHUNK_MAX_LIMIT, GAP_DEBOUNCE_MILLIS_MIN, INTERVAL_MILLIS_DEFAULT,
-    RepairLimits, SESSIONS_ARMED_PER_TICK_MAX_DEFAULT, SESSIONS_LIVE_MAX_DEFAULT,
-    STALLED_ROUNDS_MAX_DEFAULT, TICK_MILLIS, chunk_max_is_valid,
-};
+pub use limits::{CHUNK_MAX_DEFAULT, CHUNK_MAX_LIMIT, RepairLimits, TICK_MILLIS};
 pub use requester::{
     Ingested, Progress, RepairIgnored, RepairOutput, Requester, RequesterConfig, SessionOutcome,
     trouble,

@@ -13,20 +13,20 @@ pub const CHUNK_MAX_DEFAULT: u32 = 128;
 pub const CHUNK_MAX_LIMIT: u32 = 1024;
 
 /// Default of `cluster.repair_retry_interval` and of `cluster.repair_gap_debounce_interval`.
-pub const INTERVAL_MILLIS_DEFAULT: u64 = 1_000;
+pub(crate) const INTERVAL_MILLIS_DEFAULT: u64 = 1_000;
 
 /// Smallest debounce of a gap: a heartbeat may overtake a prepare that travels along the ring,
 /// and asking for what is already under way wastes a chunk.
-pub const GAP_DEBOUNCE_MILLIS_MIN: u64 = 500;
+pub(crate) const GAP_DEBOUNCE_MILLIS_MIN: u64 = 500;
 
 /// Rounds without progress before another peer is asked.
-pub const STALLED_ROUNDS_MAX_DEFAULT: u32 = 5;
+pub(crate) const STALLED_ROUNDS_MAX_DEFAULT: u32 = 5;
 
 /// Live sessions over all groups of a partition plane.
-pub const SESSIONS_LIVE_MAX_DEFAULT: u32 = 64;
+pub(crate) const SESSIONS_LIVE_MAX_DEFAULT: u32 = 64;
 
 /// Sessions opened within one tick over all groups of a partition plane.
-pub const SESSIONS_ARMED_PER_TICK_MAX_DEFAULT: u32 = 16;
+pub(crate) const SESSIONS_ARMED_PER_TICK_MAX_DEFAULT: u32 = 16;
 
 const _: () = assert!(CHUNK_MAX_DEFAULT <= CHUNK_MAX_LIMIT);
 const _: () = assert!(GAP_DEBOUNCE_MILLIS_MIN <= INTERVAL_MILLIS_DEFAULT);
@@ -72,14 +72,6 @@ impl Default for RepairLimits {
     }
 }
 
-/// Whether a chunk limit is legal beside a queue of `queue_capacity` frames per peer: a chunk
-/// and its two control frames go into one queue back to back, and a chunk that never fits would
-/// be cut every time.
-#[must_use]
-pub fn chunk_max_is_valid(chunk_max: u32, queue_capacity: u32) -> bool {
-    (1..=CHUNK_MAX_LIMIT).contains(&chunk_max) && chunk_max < queue_capacity
-}
-
 fn ticks(millis: u64) -> u32 {
     u32::try_from(millis / TICK_MILLIS)
         .unwrap_or(u32::MAX)
@@ -100,13 +92,5 @@ mod tests {
     fn a_duration_below_a_tick_is_one_tick_and_the_debounce_has_a_floor() {
         let limits = RepairLimits::from_millis(3, 0);
         assert_eq!((limits.retry_ticks, limits.gap_debounce_ticks), (1, 50));
-    }
-
-    #[test]
-    fn a_chunk_must_leave_capacity_in_the_queue() {
-        assert!(chunk_max_is_valid(128, 256));
-        assert!(!chunk_max_is_valid(256, 256));
-        assert!(!chunk_max_is_valid(0, 256));
-        assert!(!chunk_max_is_valid(1025, 4096));
     }
 }

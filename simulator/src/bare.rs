@@ -19,7 +19,7 @@ use crate::machine::{Answer, Call, Cause, Effect, GroupFacts, Machine};
 
 /// The configuration of a [`BareNode`].
 #[derive(Clone, Debug)]
-pub struct BareConfig {
+pub(crate) struct BareConfig {
     /// This replica.
     pub replica: u8,
     /// Members of the cluster.
@@ -36,14 +36,14 @@ pub struct BareConfig {
 
 /// The cluster every simulation runs.
 #[must_use]
-pub fn cluster() -> ClusterId {
+pub(crate) fn cluster() -> ClusterId {
     ClusterId(0x0062_6970_6c61_6e65_2073_696d)
 }
 
 /// Groups of a bare world: metadata and partitions. All have a log on disk: without one, a group
 /// outlives crashes only by the checkpoints and elections of the partition plane.
 #[must_use]
-pub fn bare_groups(partitions: u32) -> Vec<(GroupId, Durability)> {
+pub(crate) fn bare_groups(partitions: u32) -> Vec<(GroupId, Durability)> {
     let partitions = (0..partitions).filter_map(|partition| GroupId::partition(1, 1, partition));
     let groups = std::iter::once(GroupId::METADATA).chain(partitions);
     groups.map(|group| (group, Durability::Disk)).collect()
@@ -51,7 +51,7 @@ pub fn bare_groups(partitions: u32) -> Vec<(GroupId, Durability)> {
 
 /// A node of bare groups.
 #[derive(Debug)]
-pub struct BareNode {
+pub(crate) struct BareNode {
     groups: BTreeMap<GroupId, BareGroup>,
     wall_micros: u64,
     ticks: u64,
@@ -78,7 +78,7 @@ impl BareNode {
     /// # Errors
     ///
     /// The reason for which a group cannot be opened, as text.
-    pub fn open(
+    pub(crate) fn open(
         config: &BareConfig,
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,

@@ -83,7 +83,7 @@ impl Mutation {
 
     /// A frame that goes to `to` before `message` does.
     #[must_use]
-    pub fn forged_before(self, message: &Message) -> Option<Message> {
+    pub(crate) fn forged_before(self, message: &Message) -> Option<Message> {
         if self != Self::RepairedBodyDiffers || message.command() != Command::RepairPrepare {
             return None;
         }
@@ -128,7 +128,11 @@ impl Mutation {
 
     /// An answer a node gives by itself as soon as a call arrives.
     #[must_use]
-    pub fn early_answer(self, call: &Call, head: impl FnOnce(GroupId) -> Op) -> Option<Answer> {
+    pub(crate) fn early_answer(
+        self,
+        call: &Call,
+        head: impl FnOnce(GroupId) -> Op,
+    ) -> Option<Answer> {
         let Call::Request {
             group,
             client,

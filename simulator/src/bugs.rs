@@ -46,7 +46,7 @@ fn bug_of(options: &Options) -> Option<Bug> {
 }
 
 /// Switches on the deliberate bug of a run for this thread, and any other off.
-pub fn switch_on(options: &Options) {
+pub(crate) fn switch_on(options: &Options) {
     mutation::activate(bug_of(options));
 }
 

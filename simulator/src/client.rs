@@ -4,7 +4,7 @@
 //! connection, a transient status that says so. Unknown is retried with the same number, maybe
 //! at another node. What is asked for comes from a `Workload`.
 
-use biplane_wire::{ClientId, GroupId, Operation};
+use biplane_wire::{ClientId, Operation};
 
 use crate::machine::{Answer, Call};
 use crate::options::Options;
@@ -17,7 +17,7 @@ const TWICE_PARTS: u32 = 30_000;
 
 /// What a client does next.
 #[derive(Clone, Debug)]
-pub enum Action {
+pub(crate) enum Action {
     /// Nothing before this time.
     Wait {
         /// When to ask again.
@@ -49,7 +49,7 @@ struct Pending {
 
 /// A simulated client. It has one request in flight, and retries it until the outcome is known.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     index: u32,
     prng: Prng,
     /// Nodes it may ask.
@@ -69,7 +69,7 @@ pub struct Client {
 impl Client {
     /// The client with this number.
     #[must_use]
-    pub fn new(index: u32, options: &Options, streams: &Streams) -> Self {
+    pub(crate) fn new(index: u32, options: &Options, streams: &Streams) -> Self {
         let mut prng = streams.numbered("client", u64::from(index));
         Self {
             index,
@@ -89,7 +89,7 @@ impl Client {
 
     /// Requests that ended in success or in a refusal for good.
     #[must_use]
-    pub fn completed(&self) -> u64 {
+    pub(crate) fn completed(&self) -> u64 {
         self.completed
     }
 
@@ -119,7 +119,7 @@ impl Client {
 
     /// Faults are over: finish what is pending, do `more` requests, then rest. Only `nodes` are
     /// there to be asked.
-    pub fn finish_after(&mut self, more: u64, nodes: &[u8]) {
+    pub(crate) fn finish_after(&mut self, more: u64, nodes: &[u8]) {
         self.finish = Some(more);
         self.nodes = nodes.to_vec();
         if !nodes.contains(&self.node) {
@@ -134,7 +134,7 @@ impl Client {
 
     /// What the client still has to do after [`Client::finish_after`]; `None` when it is done.
     #[must_use]
-    pub fn waiting_for(&self) -> Option<String> {
+    pub(crate) fn waiting_for(&self) -> Option<String> {
         match (&self.pending, self.finish) {
             (Some(pending), _) => Some(format!(
                 "client {} waits for {} since {} after {} attempts",
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// How long a frame to or from a node takes; `None` when it is lost.
-    pub fn travel(&mut self) -> Option<Nanos> {
+    pub(crate) fn travel(&mut self) -> Option<Nanos> {
         if self.prng.chance(self.loss_parts) {
             return None;
         }
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Handles the client's timers, and returns its next action.
-    pub fn wake(&mut self, now: Nanos) -> Action {
+    pub(crate) fn wake(&mut self, now: Nanos) -> Action {
         if let Some(pending) = &self.pending {
             if now < pending.until {
                 return Action::Wait {
@@ -207,14 +207,14 @@ impl Client {
     }
 
     /// The call was sent under this token; the token of the attempt before is returned.
-    pub fn sent(&mut self, token: u64) -> Option<u64> {
+    pub(crate) fn sent(&mut self, token: u64) -> Option<u64> {
         self.pending
             .as_mut()
             .and_then(|pending| pending.token.replace(token))
     }
 
     /// An answer came.
-    pub fn answered(&mut self, now: Nanos, token: u64, answer: &Answer) -> Action {
+    pub(crate) fn answered(&mut self, now: Nanos, token: u64, answer: &Answer) -> Action {
         let Some(pending) = &mut self.pending else {
             return Action::Nothing;
         };
@@ -251,7 +251,7 @@ impl Client {
     }
 
     /// Handles a broken connection to a node. Returns whether this client notices.
-    pub fn lost_connection(&mut self, node: u8) -> bool {
+    pub(crate) fn lost_connection(&mut self, node: u8) -> bool {
         let notices = self.prng.chance(500_000);
         match &mut self.pending {
             Some(pending) if self.node == node && pending.token.is_some() && notices => {

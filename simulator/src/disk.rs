@@ -81,7 +81,7 @@ impl DiskOptions {
 
     /// Whether operations may fail by draw.
     #[must_use]
-    pub const fn has_errors(&self) -> bool {
+    pub(crate) const fn has_errors(&self) -> bool {
         self.write_error_parts > 0 || self.sync_error_parts > 0 || self.read_error_parts > 0
     }
 }
@@ -203,7 +203,7 @@ impl VirtualDisk {
     }
 
     /// Makes syncs of directories ineffective from now on.
-    pub fn forget_names(&mut self) {
+    pub(crate) fn forget_names(&mut self) {
         self.forgets_names = true;
     }
 
@@ -215,13 +215,13 @@ impl VirtualDisk {
 
     /// Whether the disk has reached the request given to [`VirtualDisk::power_off_at`].
     #[must_use]
-    pub fn is_powered_off(&self) -> bool {
+    pub(crate) fn is_powered_off(&self) -> bool {
         self.power_off_at
             .is_some_and(|last| self.counts.executed >= last)
     }
 
     /// Other latencies and error rates from now on.
-    pub fn set_options(&mut self, options: DiskOptions) {
+    pub(crate) fn set_options(&mut self, options: DiskOptions) {
         self.options = options;
     }
 
@@ -249,7 +249,7 @@ impl VirtualDisk {
 
     /// When the next request is to be executed.
     #[must_use]
-    pub fn next_due(&self) -> Option<Nanos> {
+    pub(crate) fn next_due(&self) -> Option<Nanos> {
         let head = self.next_head().map(|(due, _)| due);
         head.into_iter().chain(self.next_piece()).min()
     }
@@ -500,30 +500,6 @@ impl DiskView for VirtualDisk {
             .make(DiskVerb::List, DiskVerb::List, path)
             .map_err(fail)?;
         self.tree.list(path).map_err(fail)
-    }
-}
-
-/// The durable side of a disk as an opening node would read it after losing all the rest.
-#[derive(Clone, Copy, Debug)]
-pub struct DurableView<'a>(pub &'a VirtualDisk);
-
-impl DiskView for DurableView<'_> {
-    fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        Ok(self.0.durable(path).map(|(bytes, _)| bytes.len() as u64))
-    }
-
-    fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let fail = |kind| failure(DiskVerb::Read, path, kind);
-        let (bytes, _) = self
-            .0
-            .durable(path)
-            .ok_or_else(|| fail(DiskErrorKind::NotFound))?;
-        Ok(content::copy_out(bytes, offset, buf))
-    }
-
-    fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        let fail = |kind| failure(DiskVerb::List, path, kind);
-        self.0.tree.list(path).map_err(fail)
     }
 }
 

@@ -2,33 +2,18 @@
 //!
 //! Every record that a policy promises to keep has copies on at least a replication quorum. Damage
 //! must hit fewer of them, so that the record can be recovered while all nodes are reachable. This
-//! module assigns each op and each group to the one node that may lose it; `world/corruption.rs`
-//! also considers what has been damaged so far.
+//! module assigns each op to the one node that may lose it; `world/corruption.rs` also considers
+//! what has been damaged so far.
 
 use biplane_wire::{GroupId, Op};
 
-use crate::disk::is_journal;
-
-/// Whether a file is a log, for which the disk keeps the bytes that writes replace.
-#[must_use]
-pub fn may_rot(path: &str) -> bool {
-    is_journal(path)
-}
-
 /// Whether this node may lose the record of `op` of a group: one node may, for each op.
 #[must_use]
-pub fn owns_op(seed: u64, replicas: u8, node: u8, group: GroupId, op: Op) -> bool {
+pub(crate) fn owns_op(seed: u64, replicas: u8, node: u8, group: GroupId, op: Op) -> bool {
     let mut bytes = seed.to_le_bytes().to_vec();
     bytes.extend_from_slice(&group.0.to_le_bytes());
     bytes.extend_from_slice(&op.0.to_le_bytes());
     replicas >= 3 && biplane_wire::xxh3(&bytes) % u64::from(replicas) == u64::from(node)
-}
-
-/// Whether this node may lose records of a group: one node may, for each group.
-#[must_use]
-pub fn owns_group(seed: u64, replicas: u8, node: u8, group: GroupId) -> bool {
-    // No log has an op of that number.
-    owns_op(seed, replicas, node, group, Op(u64::MAX))
 }
 
 #[cfg(test)]
@@ -43,8 +28,6 @@ mod tests {
                 (0..replicas).filter(owns).count()
             };
             assert_eq!((owners(2), owners(3), owners(5)), (0, 1, 1));
-            let owns = |node: &u8| owns_group(op, 3, *node, GroupId::METADATA);
-            assert_eq!((0..3).filter(owns).count(), 1);
         }
     }
 }

@@ -167,7 +167,7 @@ fn success(asked: &Asked, message: &Message) -> Option<Told> {
 
 impl History {
     /// A process sends a call, perhaps not for the first time.
-    pub fn invoked(&mut self, process: usize, now: u64, call: &Call) {
+    pub(crate) fn invoked(&mut self, process: usize, now: u64, call: &Call) {
         let Some(asked) = asked_of(call) else {
             // A login interrupts a call, which is then sent again.
             if !matches!(call, Call::Register { .. }) {

@@ -57,7 +57,7 @@ impl Knobs {
     /// # Errors
     ///
     /// An unknown name.
-    pub fn from_names(text: &str) -> Result<Self, String> {
+    pub(crate) fn from_names(text: &str) -> Result<Self, String> {
         let mut knobs = Self::default();
         for name in text.split('+').filter(|name| *name != "none") {
             let index = Self::NAMED.iter().position(|(_, known)| *known == name);

@@ -24,44 +24,44 @@
 //! inside a run.
 #![forbid(unsafe_code)]
 
-pub mod bare;
+mod bare;
 mod boundary_bugs;
 mod bugs;
 pub mod bundle;
 mod cipher;
 pub mod cli;
-pub mod client;
+mod client;
 pub mod coverage;
 pub mod disk;
-pub mod fault_atlas;
-pub mod faults;
-pub mod frames;
+mod fault_atlas;
+mod faults;
+mod frames;
 pub mod history;
-pub mod knobs;
-pub mod linear;
+mod knobs;
+mod linear;
 pub mod machine;
 pub mod mutations;
-pub mod network;
+mod network;
 pub mod options;
-pub mod oracle;
+mod oracle;
 pub mod overrides;
-pub mod partitions;
+mod partitions;
 pub mod plan;
 pub mod planes;
 pub mod play;
 pub mod prng;
-pub mod queue;
+mod queue;
 pub mod report;
 mod requests;
 mod sdks;
 pub mod shrink;
-pub mod tape;
+mod tape;
 pub mod time;
 mod v12;
 mod verdict;
 mod wire;
-pub mod workload;
-pub mod world;
+mod workload;
+mod world;
 
 pub use options::{Options, Profile};
 pub use prng::Streams;
@@ -100,7 +100,7 @@ pub fn record(
 /// # Errors
 ///
 /// A setting that does not exist or does not fit.
-pub fn run_from(
+pub(crate) fn run_from(
     streams: Streams,
     seed: u64,
     profile: Profile,

@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 /// A sequential specification.
-pub trait Model {
+pub(crate) trait Model {
     /// State of the object.
     type State: Clone + Eq + Hash;
     /// What is asked.
@@ -36,7 +36,7 @@ pub trait Model {
 
 /// One operation of a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation<A, T> {
+pub(crate) struct Operation<A, T> {
     /// When it was called.
     pub called: u64,
     /// When it returned, and what; `None` while nobody knows.
@@ -47,7 +47,7 @@ pub struct Operation<A, T> {
 
 /// What the checker found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub(crate) enum Finding {
     /// An order exists.
     Linearizable,
     /// None exists. The index of an operation that can come at no place after the longest
@@ -81,7 +81,7 @@ impl Done {
 }
 
 /// Looks for an order, with at most `budget` attempts to place an operation.
-pub fn check<M: Model>(
+pub(crate) fn check<M: Model>(
     model: &M,
     history: &[Operation<M::Asked, M::Told>],
     budget: u64,

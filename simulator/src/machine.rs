@@ -2,8 +2,8 @@
 //! oracles.
 //!
 //! There are two kinds of machine behind this trait: [`crate::planes`] runs the server's
-//! node core; [`crate::bare`] runs bare consensus groups with the
-//! smallest possible plane around them, which is quick and needs no client protocol.
+//! node core; the module `bare` runs bare consensus groups with the smallest possible plane around
+//! them, which is quick and needs no client protocol.
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView};
 use biplane_metadata_plane::state::MetadataState;
@@ -491,7 +491,7 @@ pub fn commit_min(machine: &dyn Machine, group: GroupId) -> Op {
 }
 
 /// What the consensus core bounds by itself.
-pub fn core_bounds(group: GroupId, replica: &Replica, out: &mut Vec<Bound>) {
+pub(crate) fn core_bounds(group: GroupId, replica: &Replica, out: &mut Vec<Bound>) {
     let (status, limits) = (replica.status(), replica.config().limits);
     let mut bound = |what, is, most| out.push(Bound::new(group, what, is, most));
     let queued = status.requests_queued;

@@ -65,7 +65,7 @@ impl NetworkOptions {
 
 /// What happened to frames, for the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NetworkCounts {
+pub(crate) struct NetworkCounts {
     /// Handed to the network.
     pub sent: u64,
     /// Handed to a receiver.
@@ -98,7 +98,7 @@ pub struct NetworkCounts {
 
 /// An event to be brought back when it is due.
 #[derive(Clone, Debug)]
-pub enum NetEvent {
+pub(crate) enum NetEvent {
     /// A frame reaches the receiver.
     Deliver(Box<Packet>),
     /// A node finds out about its connection to a peer.
@@ -123,7 +123,7 @@ pub enum NetEvent {
 
 /// A frame on its way.
 #[derive(Clone, Debug)]
-pub struct Packet {
+pub(crate) struct Packet {
     /// Sender.
     pub from: u8,
     /// Receiver.
@@ -136,7 +136,7 @@ pub struct Packet {
 
 /// What travels: a frame, or bytes that were one.
 #[derive(Clone, Debug)]
-pub enum Payload {
+pub(crate) enum Payload {
     /// Untouched.
     Frame(Message),
     /// Damaged on the way.
@@ -169,7 +169,7 @@ struct Connection {
 
 /// All links of a cluster.
 #[derive(Debug)]
-pub struct Network {
+pub(crate) struct Network {
     count: u8,
     options: NetworkOptions,
     directions: Vec<Direction>,
@@ -184,7 +184,7 @@ pub(crate) type Events = Vec<(Nanos, NetEvent)>;
 impl Network {
     /// Links between `count` replicas, all down.
     #[must_use]
-    pub fn new(count: u8, options: NetworkOptions, streams: &Streams) -> Self {
+    pub(crate) fn new(count: u8, options: NetworkOptions, streams: &Streams) -> Self {
         let pairs = usize::from(count) * usize::from(count);
         let direction = |index| Direction {
             prng: streams.numbered("link", index as u64),
@@ -208,13 +208,13 @@ impl Network {
     }
 
     /// Other delays and probabilities from now on.
-    pub fn set_options(&mut self, options: NetworkOptions) {
+    pub(crate) fn set_options(&mut self, options: NetworkOptions) {
         self.options = options;
     }
 
     /// What happened so far.
     #[must_use]
-    pub fn counts(&self) -> NetworkCounts {
+    pub(crate) fn counts(&self) -> NetworkCounts {
         self.counts
     }
 
@@ -228,12 +228,12 @@ impl Network {
 
     /// Whether frames pass from one replica to the other now.
     #[must_use]
-    pub fn passes(&self, from: u8, to: u8) -> bool {
+    pub(crate) fn passes(&self, from: u8, to: u8) -> bool {
         !self.cuts.is_cut(from, to)
     }
 
     /// Sends a frame; what becomes of it is in the events.
-    pub fn send(&mut self, now: Nanos, from: u8, to: u8, message: Message) -> Events {
+    pub(crate) fn send(&mut self, now: Nanos, from: u8, to: u8, message: Message) -> Events {
         self.counts.sent += 1;
         let mut events = Events::new();
         let index = self.at(from, to);
@@ -310,7 +310,7 @@ impl Network {
     }
 
     /// Handles a packet that is due. Returns it if the receiver gets it.
-    pub fn arrive(&mut self, packet: Packet) -> Option<Packet> {
+    pub(crate) fn arrive(&mut self, packet: Packet) -> Option<Packet> {
         let index = self.at(packet.from, packet.to);
         let connection = self.connections[self.pair(packet.from, packet.to)];
         let cut = self.cuts.is_cut(packet.from, packet.to);
@@ -365,7 +365,7 @@ impl Network {
     }
 
     /// Breaks the connection of a pair. Frames under way become stragglers or are lost.
-    pub fn reset(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) {
+    pub(crate) fn reset(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) {
         let Some(old) = self.end(a, b) else {
             return;
         };
@@ -380,7 +380,7 @@ impl Network {
 
     /// The connection of a pair is gone for `peer` alone: `blind` goes on sending into it until
     /// `until`, or until the peer's next connection takes its place. False without a connection.
-    pub fn half_open(
+    pub(crate) fn half_open(
         &mut self,
         now: Nanos,
         (blind, peer): (u8, u8),
@@ -405,7 +405,7 @@ impl Network {
     }
 
     /// Each node that still uses a half-open connection notices its end now, and dials.
-    pub fn end_half_open(&mut self, now: Nanos, events: &mut Events) {
+    pub(crate) fn end_half_open(&mut self, now: Nanos, events: &mut Events) {
         for a in 0..self.count {
             for b in a + 1..self.count {
                 let pair = self.pair(a, b);
@@ -428,7 +428,7 @@ impl Network {
     }
 
     /// A dial attempt is due; true when it brings the connection up.
-    pub fn redial(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) -> bool {
+    pub(crate) fn redial(&mut self, now: Nanos, a: u8, b: u8, events: &mut Events) -> bool {
         let pair = self.pair(a, b);
         if self.connections[pair].up {
             return false;
@@ -454,7 +454,7 @@ impl Network {
 
     /// Tells a node that a connection is up or down. Returns false if the notice is about an
     /// earlier connection.
-    pub fn notice(&mut self, node: u8, peer: u8, connected: bool, epoch: u32) -> bool {
+    pub(crate) fn notice(&mut self, node: u8, peer: u8, connected: bool, epoch: u32) -> bool {
         let connection = self.connections[self.pair(node, peer)];
         let index = self.at(node, peer);
         let direction = &mut self.directions[index];
@@ -475,7 +475,7 @@ impl Network {
     }
 
     /// A node starts: it dials everyone.
-    pub fn start(&mut self, now: Nanos, node: u8, events: &mut Events) {
+    pub(crate) fn start(&mut self, now: Nanos, node: u8, events: &mut Events) {
         self.running[usize::from(node)] = true;
         for peer in (0..self.count).filter(|&peer| peer != node) {
             let index = self.at(node, peer);
@@ -485,7 +485,7 @@ impl Network {
     }
 
     /// A node stops: its connections break.
-    pub fn stop(&mut self, now: Nanos, node: u8, events: &mut Events) {
+    pub(crate) fn stop(&mut self, now: Nanos, node: u8, events: &mut Events) {
         for peer in (0..self.count).filter(|&peer| peer != node) {
             self.reset(now, node, peer, events);
             let index = self.at(node, peer);
@@ -495,21 +495,21 @@ impl Network {
     }
 
     /// Nothing passes in this direction before `until`.
-    pub fn clog(&mut self, from: u8, to: u8, until: Nanos) {
+    pub(crate) fn clog(&mut self, from: u8, to: u8, until: Nanos) {
         let index = self.at(from, to);
         let direction = &mut self.directions[index];
         direction.clogged_until = direction.clogged_until.max(until);
     }
 
     /// Like [`Network::clog`], for one of several links that stall one after the other.
-    pub fn swizzle(&mut self, from: u8, to: u8, until: Nanos) {
+    pub(crate) fn swizzle(&mut self, from: u8, to: u8, until: Nanos) {
         let index = self.at(from, to);
         let direction = &mut self.directions[index];
         direction.swizzled_until = direction.swizzled_until.max(until);
     }
 
     /// Replaces the cuts. Frames that were held at a cut go on in their order.
-    pub fn set_cuts(&mut self, now: Nanos, cuts: Cuts) -> Events {
+    pub(crate) fn set_cuts(&mut self, now: Nanos, cuts: Cuts) -> Events {
         self.cuts = cuts;
         let mut events = Events::new();
         for from in 0..self.count {
@@ -528,7 +528,7 @@ impl Network {
     }
 
     /// Ends all stalls of links.
-    pub fn unclog(&mut self) {
+    pub(crate) fn unclog(&mut self) {
         for direction in &mut self.directions {
             direction.clogged_until = 0;
             direction.swizzled_until = 0;

@@ -202,8 +202,6 @@ pub struct Options {
     pub chunk_parts: u32,
     /// Whether writes and reads of a log may go to the log of another group.
     pub across_logs: bool,
-    /// Without effect: several replicas of a partition may lose records in every run.
-    pub scattered: bool,
     /// Bytes at the end of a log that are never corrupted; none unless set by hand.
     pub rot_spares: u64,
     /// How wrong clocks are; zero for honest ones.
@@ -342,7 +340,7 @@ impl Options {
 
     /// Draws a run from streams that may be those of an earlier one.
     #[must_use]
-    pub fn drawn_from(streams: &Streams, seed: u64, profile: Profile) -> Self {
+    pub(crate) fn drawn_from(streams: &Streams, seed: u64, profile: Profile) -> Self {
         let mut prng = streams.stream("options/classes");
         let classes = Classes::drawn(profile, &mut prng);
         let mut prng = streams.stream("options/strengths");
@@ -368,7 +366,6 @@ impl Options {
             disk,
             chunk_parts: 0,
             across_logs: false,
-            scattered: false,
             rot_spares: 0,
             clock_severity: if classes.clock {
                 prng.between(1, 4) as u32

@@ -4,31 +4,31 @@
 //! the frames that leave a node. They draw nothing and change nothing. Each counts its comparisons,
 //! so that an oracle that checked nothing can be told from one that is satisfied.
 
-pub mod acknowledged;
-pub mod bounds;
-pub mod committed;
-pub mod convergence;
+pub(crate) mod acknowledged;
+pub(crate) mod bounds;
+pub(crate) mod committed;
+pub(crate) mod convergence;
 pub(crate) mod cursors;
-pub mod durable;
-pub mod exactly_once;
-pub mod faithful;
-pub mod fencing;
-pub mod files;
+pub(crate) mod durable;
+pub(crate) mod exactly_once;
+pub(crate) mod faithful;
+pub(crate) mod fencing;
+pub(crate) mod files;
 pub(crate) mod grants;
-pub mod isolation;
+pub(crate) mod isolation;
 pub(crate) mod losses;
-pub mod messages;
+pub(crate) mod messages;
 pub(crate) mod node;
 pub(crate) mod order;
 pub(crate) mod positions;
-pub mod promises;
+pub(crate) mod promises;
 pub(crate) mod removals;
 pub(crate) mod sends;
-pub mod truncation;
+pub(crate) mod truncation;
 pub(crate) mod v12;
 pub(crate) mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use biplane_vsr::Replica;
@@ -83,7 +83,7 @@ impl fmt::Display for Violation {
 
 /// A group as people read it.
 #[must_use]
-pub fn show_group(group: GroupId) -> String {
+pub(crate) fn show_group(group: GroupId) -> String {
     match group.unpack() {
         Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),
         None if group.is_metadata() => "metadata".into(),
@@ -93,7 +93,7 @@ pub fn show_group(group: GroupId) -> String {
 
 /// A group and which incarnation of its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupKey {
+pub(crate) struct GroupKey {
     /// The id.
     pub group: GroupId,
     /// The incarnation.
@@ -114,7 +114,7 @@ impl GroupKey {
     /// The log of a group on a node. A lone replica numbers the ops of a partition anew at each
     /// start: its segments carry none.
     #[must_use]
-    pub fn of_log(group: GroupId, incarnation: u64, replicas: usize, boot: u32) -> Self {
+    pub(crate) fn of_log(group: GroupId, incarnation: u64, replicas: usize, boot: u32) -> Self {
         let anew = replicas == 1 && !group.is_metadata();
         let incarnation = if anew {
             incarnation << 20 | u64::from(boot)
@@ -127,7 +127,7 @@ impl GroupKey {
 
 /// A node as oracles see it: what runs, if it runs, and what is on its disk.
 #[derive(Clone, Copy)]
-pub struct Look<'a> {
+pub(crate) struct Look<'a> {
     /// Its number.
     pub node: u8,
     /// How often it was started.
@@ -165,7 +165,7 @@ impl<'a> Look<'a> {
 
 /// All oracles of a run.
 #[derive(Debug, Default)]
-pub struct Oracles {
+pub(crate) struct Oracles {
     /// One log for all.
     pub committed: Committed,
     /// Nothing acknowledged is lost.
@@ -195,7 +195,7 @@ pub struct Oracles {
 impl Oracles {
     /// How many comparisons each oracle made.
     #[must_use]
-    pub fn comparisons(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn comparisons(&self) -> BTreeMap<&'static str, u64> {
         BTreeMap::from([
             ("O1 committed prefix", self.committed.compared),
             ("O2 hash chain", self.committed.chained),
@@ -226,7 +226,7 @@ impl Oracles {
 /// Acknowledgements a group of `count` replicas needs (chapter 03 section 4); the oracle's own
 /// copy, so that a core that counts wrongly does not judge itself.
 #[must_use]
-pub fn replication_quorum(count: u8) -> usize {
+pub(crate) fn replication_quorum(count: u8) -> usize {
     match count {
         2 => 2,
         _ => usize::from(count.div_ceil(2).min(3)),
@@ -235,7 +235,7 @@ pub fn replication_quorum(count: u8) -> usize {
 
 /// The `DoViewChange` messages that a view change needs; also the oracle's own copy.
 #[must_use]
-pub fn view_change_quorum(count: u8) -> usize {
+pub(crate) fn view_change_quorum(count: u8) -> usize {
     match count {
         2 => 2,
         _ => usize::from(count) - replication_quorum(count) + 1,

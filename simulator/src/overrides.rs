@@ -97,7 +97,6 @@ pub fn apply(options: &mut Options, setting: &str) -> Result<(), String> {
         "datagram" => options.network.datagram = truth()?,
         "chunks" => options.chunk_parts = small()?,
         "across" => options.across_logs = truth()?,
-        "scatter" => options.scattered = truth()?,
         "rotspares" => options.rot_spares = number()?,
         "absence" => options.absence_mean = number()? * MILLISECOND,
         "knobs" => options.knobs = Knobs::from_names(value)?,

@@ -4,14 +4,14 @@ use crate::prng::Prng;
 
 /// The directed pairs that nothing passes between.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cuts {
+pub(crate) struct Cuts {
     count: u8,
     cut: Vec<bool>,
 }
 
 /// The shape of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// Two sides of drawn sizes.
     UniformSize,
     /// Each node chooses its side by coin.
@@ -28,7 +28,7 @@ pub enum Shape {
 
 impl Shape {
     /// All of them.
-    pub const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::UniformSize,
         Self::Coin,
         Self::IsolateOne,
@@ -41,7 +41,7 @@ impl Shape {
 impl Cuts {
     /// Everyone hears everyone.
     #[must_use]
-    pub fn none(count: u8) -> Self {
+    pub(crate) fn none(count: u8) -> Self {
         Self {
             count,
             cut: vec![false; usize::from(count) * usize::from(count)],
@@ -50,18 +50,18 @@ impl Cuts {
 
     /// Whether nothing passes in this direction.
     #[must_use]
-    pub fn is_cut(&self, from: u8, to: u8) -> bool {
+    pub(crate) fn is_cut(&self, from: u8, to: u8) -> bool {
         self.cut[usize::from(from) * usize::from(self.count) + usize::from(to)]
     }
 
     /// Whether anything is cut at all.
     #[must_use]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.cut.contains(&true)
     }
 
     /// Cuts one direction.
-    pub fn cut(&mut self, from: u8, to: u8) {
+    pub(crate) fn cut(&mut self, from: u8, to: u8) {
         self.cut[usize::from(from) * usize::from(self.count) + usize::from(to)] = from != to;
     }
 
@@ -73,7 +73,13 @@ impl Cuts {
 
     /// A partition of a drawn shape. `primary` is the node that shapes aim at.
     #[must_use]
-    pub fn drawn(count: u8, shape: Shape, one_way: bool, primary: u8, prng: &mut Prng) -> Self {
+    pub(crate) fn drawn(
+        count: u8,
+        shape: Shape,
+        one_way: bool,
+        primary: u8,
+        prng: &mut Prng,
+    ) -> Self {
         let direction = prng.chance(500_000);
         let one_way = one_way.then_some(direction);
         let everyone = usize::from(count);

@@ -6,7 +6,7 @@
 //! replay that no longer fits says so instead of passing.
 //!
 //! A *recorded* plan holds besides what was drawn in the run, stream by stream (see
-//! [`crate::tape`]): the shape of the cluster, each delay and loss of each link, each tear of each
+//! `tape.rs`): the shape of the cluster, each delay and loss of each link, each tear of each
 //! crash, each request of each client. Its replay has no generator; a later commit that asks for
 //! the same in the same order gets the same run, whatever has become of the generator, the labels
 //! of other streams, or the ranges options are drawn from.

@@ -12,7 +12,7 @@ use biplane_wire::xxh3;
 use crate::tape::{Recording, Tape, Track};
 
 /// Parts of a million, the unit of every probability here.
-pub const MILLION: u32 = 1_000_000;
+pub(crate) const MILLION: u32 = 1_000_000;
 
 thread_local! {
     /// How many words all generators of this thread have made. A replay must add none.
@@ -156,7 +156,7 @@ impl Prng {
     }
 
     /// Roughly exponential with the given mean, capped at sixteen means.
-    pub fn exponential(&mut self, mean: u64) -> u64 {
+    pub(crate) fn exponential(&mut self, mean: u64) -> u64 {
         self.draw(mean.saturating_mul(16), |generator| {
             generator.exponential(mean)
         })
@@ -215,7 +215,7 @@ impl Streams {
 
     /// Whether a replay asked for what had not been drawn.
     #[must_use]
-    pub fn is_misfit(&self) -> bool {
+    pub(crate) fn is_misfit(&self) -> bool {
         self.tape.as_ref().is_some_and(Tape::is_misfit)
     }
 

@@ -9,7 +9,7 @@ use crate::prng::Prng;
 use crate::time::Nanos;
 
 /// Events by due time.
-pub struct EventQueue<E> {
+pub(crate) struct EventQueue<E> {
     /// By time, draw and sequence number.
     events: BTreeMap<(Nanos, u32, u64), E>,
     prng: Prng,
@@ -20,7 +20,7 @@ pub struct EventQueue<E> {
 impl<E> EventQueue<E> {
     /// An empty queue at time zero.
     #[must_use]
-    pub fn new(prng: Prng) -> Self {
+    pub(crate) fn new(prng: Prng) -> Self {
         Self {
             events: BTreeMap::new(),
             prng,
@@ -31,12 +31,12 @@ impl<E> EventQueue<E> {
 
     /// The time of the event taken last.
     #[must_use]
-    pub fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         self.now
     }
 
     /// Lets `event` happen at `due`, at the earliest now.
-    pub fn schedule(&mut self, due: Nanos, event: E) {
+    pub(crate) fn schedule(&mut self, due: Nanos, event: E) {
         let tie = self.prng.below(1 << 32) as u32;
         let key = (due.max(self.now), tie, self.sequence);
         self.sequence += 1;
@@ -49,7 +49,7 @@ impl<E> EventQueue<E> {
     }
 
     /// Takes the next event and moves time to it.
-    pub fn pop(&mut self) -> Option<E> {
+    pub(crate) fn pop(&mut self) -> Option<E> {
         let ((due, ..), event) = self.events.pop_first()?;
         self.now = due;
         Some(event)
@@ -57,20 +57,8 @@ impl<E> EventQueue<E> {
 
     /// When the next event is due.
     #[must_use]
-    pub fn next_due(&self) -> Option<Nanos> {
+    pub(crate) fn next_due(&self) -> Option<Nanos> {
         self.events.first_key_value().map(|((due, ..), _)| *due)
-    }
-
-    /// Number of events waiting.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.events.len()
-    }
-
-    /// Whether nothing is waiting.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
     }
 }
 

@@ -46,7 +46,7 @@ pub fn quiet_panics() {
 /// # Errors
 ///
 /// Place and message of the panic.
-pub fn catch_core<T>(core: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn catch_core<T>(core: impl FnOnce() -> T) -> Result<T, String> {
     CATCHING.set(true);
     let caught = catch_unwind(AssertUnwindSafe(core));
     CATCHING.set(false);
@@ -63,7 +63,7 @@ pub fn catch_core<T>(core: impl FnOnce() -> T) -> Result<T, String> {
 
 /// A replica frame on one line.
 #[must_use]
-pub fn describe_frame(message: &Message) -> String {
+pub(crate) fn describe_frame(message: &Message) -> String {
     let (command, view) = (message.command(), message.generic().frame.view());
     let (group, detail) = match command {
         Command::Prepare | Command::RepairPrepare => {
@@ -124,7 +124,7 @@ pub fn describe_frame(message: &Message) -> String {
 
 /// A disk request on one line.
 #[must_use]
-pub fn describe_disk(request: &DiskRequest) -> String {
+pub(crate) fn describe_disk(request: &DiskRequest) -> String {
     let path = request.op.path().as_str();
     let detail = match &request.op {
         DiskOp::Write {
@@ -146,7 +146,7 @@ pub fn describe_disk(request: &DiskRequest) -> String {
 
 /// A call on one line.
 #[must_use]
-pub fn describe_call(call: &Call) -> String {
+pub(crate) fn describe_call(call: &Call) -> String {
     match call {
         Call::Register { client, user_id } => format!("Register {:x} user {user_id}", client.0),
         Call::Logout {
@@ -176,7 +176,7 @@ pub fn describe_call(call: &Call) -> String {
 
 /// An answer on one line.
 #[must_use]
-pub fn describe_answer(answer: &Answer) -> String {
+pub(crate) fn describe_answer(answer: &Answer) -> String {
     match answer {
         Answer::Replied { code, message } => {
             let header: &biplane_wire::ReplyHeader = message.header();

@@ -35,7 +35,7 @@ struct Reel {
 
 /// One stream of a tape.
 #[derive(Clone, Debug)]
-pub struct Track {
+pub(crate) struct Track {
     reel: Rc<RefCell<Reel>>,
     misfit: Rc<Cell<bool>>,
     /// Records the values that the run takes, if they may differ from those on the reel.
@@ -160,7 +160,7 @@ impl Tape {
 
     /// Whether a run asked for what is not on it.
     #[must_use]
-    pub fn is_misfit(&self) -> bool {
+    pub(crate) fn is_misfit(&self) -> bool {
         self.misfit.get() && self.taken.is_none()
     }
 
@@ -182,7 +182,7 @@ impl Tape {
 
 /// Values as text: hexadecimal, and `*n` for n zeros in a row (most chances are not taken).
 #[must_use]
-pub fn encode(values: &[u64]) -> String {
+pub(crate) fn encode(values: &[u64]) -> String {
     let mut text = String::new();
     let mut rest = values;
     while let Some((&value, after)) = rest.split_first() {
@@ -206,7 +206,7 @@ pub fn encode(values: &[u64]) -> String {
 /// # Errors
 ///
 /// The word that is not a value.
-pub fn decode(text: &str) -> Result<Vec<u64>, String> {
+pub(crate) fn decode(text: &str) -> Result<Vec<u64>, String> {
     /// More zeros in a row than any run draws.
     const ZEROS_MAX: u64 = 1 << 32;
     let mut values = Vec::new();

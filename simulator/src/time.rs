@@ -10,7 +10,7 @@ use crate::prng::Prng;
 pub type Nanos = u64;
 
 /// One microsecond.
-pub const MICROSECOND: Nanos = 1_000;
+pub(crate) const MICROSECOND: Nanos = 1_000;
 /// One millisecond.
 pub const MILLISECOND: Nanos = 1_000_000;
 /// One second.
@@ -19,11 +19,11 @@ pub const SECOND: Nanos = 1_000_000_000;
 pub const TICK: Nanos = biplane_vsr::constants::TICK_MILLIS * MILLISECOND;
 
 /// What wall clocks say when a run starts: microseconds since the epoch.
-pub const WALL_START: u64 = 1_700_000_000_000_000;
+pub(crate) const WALL_START: u64 = 1_700_000_000_000_000;
 
 /// How a wall clock errs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WallSkew {
+pub(crate) enum WallSkew {
     /// It does not.
     None,
     /// By a constant, in microseconds.
@@ -107,7 +107,7 @@ impl Clock {
 
     /// World time between two ticks of this node.
     #[must_use]
-    pub fn tick_interval(&self) -> Nanos {
+    pub(crate) fn tick_interval(&self) -> Nanos {
         let drift = TICK.cast_signed() / 1_000_000 * self.drift_ppm;
         (TICK.cast_signed() + drift)
             .max(TICK.cast_signed() / 2)

@@ -11,7 +11,7 @@ use crate::prng::Prng;
 
 /// What an answer means for the pending call.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Its outcome is known and it is over.
     Done,
     /// Its outcome is not known or it did not happen: the same call again.
@@ -21,7 +21,7 @@ pub enum Step {
 }
 
 /// A source of calls.
-pub trait Workload {
+pub(crate) trait Workload {
     /// The next call.
     fn next(&mut self, prng: &mut Prng) -> Call;
 
@@ -31,7 +31,7 @@ pub trait Workload {
 
 /// The workload of a client, by the machines it talks to.
 #[derive(Debug)]
-pub enum WorkloadKind {
+pub(crate) enum WorkloadKind {
     /// For bare groups.
     Bare(BareWorkload),
     /// For the planes.
@@ -41,7 +41,7 @@ pub enum WorkloadKind {
 impl WorkloadKind {
     /// The workload of the client with this number.
     #[must_use]
-    pub fn new(index: u32, options: &Options) -> Self {
+    pub(crate) fn new(index: u32, options: &Options) -> Self {
         match options.machine {
             MachineKind::Bare => Self::Bare(BareWorkload::new(index, options.partitions)),
             MachineKind::Planes => {
@@ -51,7 +51,7 @@ impl WorkloadKind {
     }
 
     /// See [`Workload::next`].
-    pub fn next(&mut self, prng: &mut Prng) -> Call {
+    pub(crate) fn next(&mut self, prng: &mut Prng) -> Call {
         match self {
             Self::Bare(workload) => workload.next(prng),
             Self::Planes(workload) => workload.next(prng),
@@ -59,7 +59,7 @@ impl WorkloadKind {
     }
 
     /// See [`Workload::outcome`].
-    pub fn outcome(&mut self, call: &Call, answer: &Answer) -> Step {
+    pub(crate) fn outcome(&mut self, call: &Call, answer: &Answer) -> Step {
         match self {
             Self::Bare(workload) => workload.outcome(call, answer),
             Self::Planes(workload) => workload.outcome(call, answer),
@@ -69,13 +69,13 @@ impl WorkloadKind {
 
 /// The client id of a client of the simulation.
 #[must_use]
-pub fn client_id(index: u32) -> ClientId {
+pub(crate) fn client_id(index: u32) -> ClientId {
     ClientId(0x0c11_e000_0000 + u128::from(index))
 }
 
 /// Opaque requests into bare groups.
 #[derive(Debug)]
-pub struct BareWorkload {
+pub(crate) struct BareWorkload {
     client: ClientId,
     serial: u64,
     groups: Vec<GroupId>,

@@ -209,7 +209,7 @@ impl World {
 
     /// The world of these options with draws from these streams.
     #[must_use]
-    pub fn drawing_from(streams: Streams, mut options: Options, keep_log: bool) -> Self {
+    pub(crate) fn drawing_from(streams: Streams, mut options: Options, keep_log: bool) -> Self {
         let network = Network::new(options.replicas, options.network, &streams);
         options.variation = Variation::of(&options, &streams);
         let clients = (0..options.clients)
@@ -281,7 +281,7 @@ impl World {
 
     /// Gives the run up after so many steps.
     #[must_use]
-    pub fn giving_up_after(mut self, steps: u64) -> Self {
+    pub(crate) fn giving_up_after(mut self, steps: u64) -> Self {
         self.steps_max = steps;
         self
     }

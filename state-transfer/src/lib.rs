@@ -63,10 +63,8 @@ pub use install::{
     table_covers,
 };
 pub use limits::{
-    CHECKPOINT_PREPARE_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_PIECES_MAX, METADATA_ARTIFACT_BYTES_MAX,
-    METADATA_TOTAL_BYTES_MAX, OFFSETS_BYTES_MAX, OFFSETS_ENTRIES_MAX, PARTITION_TOTAL_BYTES_MAX,
-    PULLS_MAX_DEFAULT, ProvideLimits, PullLimits, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
-    chunk_bytes_max,
+    CHUNK_BYTES_MAX, CHUNK_PIECES_MAX, METADATA_ARTIFACT_BYTES_MAX, OFFSETS_BYTES_MAX,
+    PARTITION_TOTAL_BYTES_MAX, ProvideLimits, PullLimits, SEGMENT_BYTES_MAX_DEFAULT, TICK_MILLIS,
 };
 pub use manifest::{OfferDefect, artifact_kind, check_offer};
 pub use memory_spool::MemorySpool;

@@ -19,7 +19,7 @@ pub(crate) const ARTIFACTS_AT_ONCE: usize = 4;
 pub const METADATA_ARTIFACT_BYTES_MAX: u64 = 1 << 30;
 
 /// Largest sum of the artifacts of the metadata plane.
-pub const METADATA_TOTAL_BYTES_MAX: u64 = 4 << 30;
+pub(crate) const METADATA_TOTAL_BYTES_MAX: u64 = 4 << 30;
 
 /// Default of `transfer_artifact_bytes_max`: the largest segment that can be transferred.
 pub const SEGMENT_BYTES_MAX_DEFAULT: u64 = 1088 << 20;
@@ -31,10 +31,10 @@ pub const OFFSETS_BYTES_MAX: u64 = (32 << 20) + CHECKPOINT_PREPARE_BYTES_MAX as 
 pub const PARTITION_TOTAL_BYTES_MAX: u64 = 1 << 40;
 
 /// Entries of each table of a CONSUMER_OFFSETS artifact.
-pub const OFFSETS_ENTRIES_MAX: u32 = 1 << 20;
+pub(crate) const OFFSETS_ENTRIES_MAX: u32 = 1 << 20;
 
 /// Largest checkpoint prepare inside a CONSUMER_OFFSETS artifact. Apache Iggy accepts only 64 MiB.
-pub const CHECKPOINT_PREPARE_BYTES_MAX: u32 = biplane_wire::FRAME_SIZE_MAX_LIMIT;
+pub(crate) const CHECKPOINT_PREPARE_BYTES_MAX: u32 = biplane_wire::FRAME_SIZE_MAX_LIMIT;
 
 /// Stalls without progress after which an attempt is given up.
 pub(crate) const STALLS_MAX_DEFAULT: u32 = 5;
@@ -43,7 +43,7 @@ pub(crate) const STALLS_MAX_DEFAULT: u32 = 5;
 pub(crate) const FAILURES_MAX_DEFAULT: u32 = 5;
 
 /// Partition transfers that run at once on the receiving side of a plane.
-pub const PULLS_MAX_DEFAULT: u32 = 4;
+pub(crate) const PULLS_MAX_DEFAULT: u32 = 4;
 
 /// Largest exponent of the pause after failures: about a minute with the default interval. Requests
 /// at that rate do not burden the peer, and a longer pause would needlessly delay the recovery
@@ -191,7 +191,7 @@ impl ProvideLimits {
 
 /// The largest chunk payload that fits a frame of `frame_bytes_max`, at least one byte.
 #[must_use]
-pub fn chunk_bytes_max(frame_bytes_max: u32) -> u32 {
+pub(crate) fn chunk_bytes_max(frame_bytes_max: u32) -> u32 {
     frame_bytes_max
         .saturating_sub(HEADER_SIZE as u32)
         .clamp(1, CHUNK_BYTES_MAX)

@@ -248,7 +248,7 @@ impl Puller {
     /// Whether all that is under way is a [`Puller::look`] that waits for its answer: no tick
     /// before [`Puller::ticks_to_wake`] has an effect.
     #[must_use]
-    pub fn is_looking(&self) -> bool {
+    pub(crate) fn is_looking(&self) -> bool {
         self.stage == Stage::AwaitingTarget
             && self
                 .attempt

@@ -16,10 +16,10 @@ pub const PIPELINE_MAX: u64 = SUFFIX_ENTRIES_MAX as u64 - 1;
 /// growing.
 pub const BACKOFF_EXPONENT_MAX: u32 = 4;
 /// The longest wait before a failed superblock write is retried, in ticks.
-pub const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
+pub(crate) const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
 /// The maximum number of probes whose answers wait for the view to become durable. Further probes
 /// are dropped, and their senders repeat them.
-pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
+pub(crate) const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
 /// A reserved view. It is written into a journal entry that is not verified, so that the next boot
 /// does not mistake the entry for a part of the log that the superblock's log view names. It is
 /// never sent to a peer.

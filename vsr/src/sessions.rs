@@ -34,7 +34,7 @@ pub const SLOTS_MAX: usize = 65_536;
 /// The minimum number of slots in a table.
 pub const SLOTS_MIN: usize = 2;
 /// The number of replies that a session caches, in a ring buffer.
-pub const RING_MAX: usize = 5;
+pub(crate) const RING_MAX: usize = 5;
 /// The request number of a logout that the server issues when a connection is lost.
 pub const REQUEST_DISCONNECT: RequestNumber = RequestNumber(u64::MAX);
 

@@ -124,7 +124,7 @@ impl FrameBuffer {
 
     /// The header bytes, writable.
     #[inline]
-    pub fn header_bytes_mut(&mut self) -> &mut [u8; HEADER_SIZE] {
+    pub(crate) fn header_bytes_mut(&mut self) -> &mut [u8; HEADER_SIZE] {
         match self.bytes_mut().first_chunk_mut() {
             Some(header) => header,
             None => unreachable!("a frame has a header"),

@@ -84,12 +84,6 @@ pub fn seal<H: Header>(header: &mut H) {
     header.frame_mut().set_checksum(value);
 }
 
-/// Whether the stored seal is right. A zero seal is a wrong one.
-#[must_use]
-pub fn seal_is_valid<H: Header>(header: &H) -> bool {
-    header.frame().checksum() == frame_seal(header.bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,6 @@ use crate::command::Command;
 use crate::decode::decode_header;
 use crate::error::{DecodeError, Refusal};
 use crate::header::{GenericHeader, Header};
-use crate::message::Message;
 
 /// A whole frame that passed the generic check: its size field is its length and its command
 /// byte is defined. The borrowed counterpart of [`Message`].

@@ -338,7 +338,7 @@ impl FramePrefix {
 
     /// Length of the body the size field announces; zero when the size is below a header.
     #[must_use]
-    pub fn body_size(&self) -> u32 {
+    pub(crate) fn body_size(&self) -> u32 {
         self.size().saturating_sub(HEADER_SIZE as u32)
     }
 

@@ -70,7 +70,7 @@ pub use batch::{
     FrameHeader, MessageFrame, SendMessages, SendMetadata, Verify, set_partition_id, stamp_batch,
 };
 pub use buffer::FrameBuffer;
-pub use checksum::{body_seal, frame_seal, prepare_identity, seal, seal_is_valid, xxh3, xxh32};
+pub use checksum::{body_seal, frame_seal, prepare_identity, seal, xxh3, xxh32};
 pub use client_code::ClientCode;
 pub use codec::{Codec, Counted, Cursor};
 pub use command::Command;

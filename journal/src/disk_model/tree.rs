@@ -60,7 +60,7 @@ impl<F> Default for Tree<F> {
 
 impl<F: Default> Tree<F> {
     /// Returns the next number for a change, of a file's content or of a name.
-    pub fn number_change(&mut self) -> u64 {
+    pub(crate) fn number_change(&mut self) -> u64 {
         self.next_change += 1;
         self.next_change
     }

@@ -121,7 +121,7 @@ impl OptionsMap {
     }
 
     /// Encodes all entries but a user's hidden one, ascending by key.
-    pub fn block_all(&self) -> Vec<u8> {
+    pub(crate) fn block_all(&self) -> Vec<u8> {
         let entries = self.entries.iter();
         Self::encode(entries.filter(|(key, _)| *key != ACCESS_GENERATION_KEY))
     }

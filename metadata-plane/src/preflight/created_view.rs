@@ -48,7 +48,7 @@ impl CreatedViews {
     }
 
     /// Records that a partition group is or was in this view.
-    pub fn note_reached(&mut self, view: View) {
+    pub(crate) fn note_reached(&mut self, view: View) {
         self.reached = self.reached.max(view);
     }
 
@@ -57,7 +57,7 @@ impl CreatedViews {
     }
 
     /// Records that partitions were deleted, or may have been before this process started.
-    pub fn note_deletion(&mut self) {
+    pub(crate) fn note_deletion(&mut self) {
         self.deleted = true;
     }
 

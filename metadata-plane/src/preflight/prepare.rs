@@ -49,7 +49,7 @@ impl GroupNumbers {
 
     /// Records the numbers and views in a state that came from a snapshot. Assumes that partitions
     /// were deleted before it, unless its topology never changed.
-    pub fn note_state(&mut self, streams: &Streams) {
+    pub(crate) fn note_state(&mut self, streams: &Streams) {
         self.raise(streams.consensus_group_id_max());
         self.views.note_reached(streams.created_view_max());
         if streams.revision() > 0 {

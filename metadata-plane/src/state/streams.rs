@@ -261,7 +261,7 @@ impl Streams {
     }
 
     /// The highest `created_view` of any partition, or 0 if there is none.
-    pub fn created_view_max(&self) -> View {
+    pub(crate) fn created_view_max(&self) -> View {
         let views = self.partitions().map(|it| View(it.created_view));
         views.max().unwrap_or(View(0))
     }

@@ -271,12 +271,9 @@ impl Polls {
         }
     }
 
-    /// Forgets what was served to one consumer group, or to all.
-    pub(crate) fn forget_served(&mut self, only: Option<u32>) {
-        match only {
-            Some(group) => drop(self.last_served.remove(&group)),
-            None => self.last_served.clear(),
-        }
+    /// Forgets what was served to all consumer groups.
+    pub(crate) fn forget_served(&mut self) {
+        self.last_served.clear();
     }
 
     /// Whether a consumer group has committed the offset of every message that this node served it.

@@ -19,7 +19,7 @@ pub use super::consumer_key::{ConsumerKey, Meaning};
 pub const FILE_BYTES: usize = 16;
 
 /// Encodes the content of an offset file.
-pub fn encode_file(offset: u64) -> [u8; FILE_BYTES] {
+pub(crate) fn encode_file(offset: u64) -> [u8; FILE_BYTES] {
     let mut out = [0; FILE_BYTES];
     let value = offset.to_le_bytes();
     out[..8].copy_from_slice(&value);
@@ -152,13 +152,13 @@ impl ConsumerOffsets {
 
     /// Forgets all pending stores and eager offsets. After a view change, nothing that this replica
     /// admitted is certain to commit.
-    pub fn forget_promises(&mut self) {
+    pub(crate) fn forget_promises(&mut self) {
         self.pending.clear();
         self.eager.clear();
     }
 
     /// Raises the offset that a consumer sees before its auto-commit has committed.
-    pub fn raise_eager(&mut self, key: ConsumerKey, offset: u64) {
+    pub(crate) fn raise_eager(&mut self, key: ConsumerKey, offset: u64) {
         let known = self.visible(key);
         if known.is_none_or(|known| known < offset) {
             self.eager.insert(key, offset);
@@ -196,7 +196,7 @@ impl ConsumerOffsets {
     }
 
     /// Records that an admitted store of `key` has committed, or never will.
-    pub fn release_promise(&mut self, key: ConsumerKey) {
+    pub(crate) fn release_promise(&mut self, key: ConsumerKey) {
         if let Some(pending) = self.pending.get_mut(&key) {
             pending.count -= 1;
             if pending.count == 0 {
@@ -235,7 +235,7 @@ impl ConsumerOffsets {
     }
 
     /// Whether any file is out of date.
-    pub fn is_dirty(&self) -> bool {
+    pub(crate) fn is_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }
 
@@ -257,7 +257,7 @@ impl ConsumerOffsets {
     }
 
     /// Marks the file of `key` as out of date, for example after a failed write.
-    pub fn mark_dirty(&mut self, key: ConsumerKey) {
+    pub(crate) fn mark_dirty(&mut self, key: ConsumerKey) {
         self.dirty.insert(key);
     }
 
@@ -293,7 +293,7 @@ impl ConsumerOffsets {
     }
 
     /// Returns every committed offset, ascending by key.
-    pub fn committed_all(&self) -> Vec<(ConsumerKey, u64)> {
+    pub(crate) fn committed_all(&self) -> Vec<(ConsumerKey, u64)> {
         self.committed
             .iter()
             .map(|(key, offset)| (*key, *offset))

@@ -11,7 +11,7 @@ use super::consumer_offsets::ConsumerKey;
 use super::offset_request;
 
 /// The client id of all these requests, and not only of auto-commits.
-pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
+pub(crate) const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// The token of these requests, which shows that no client waits for the reply. Hosts do not use
 /// this value.
 pub(crate) const SERVER_REQUEST_TOKEN: u64 = u64::MAX;

@@ -16,7 +16,7 @@ use crate::format::segments::BatchMeta;
 
 /// Size of the prefix of a poll body: partition id, current offset (that of the partition's last
 /// committed message) and message count.
-pub const PREFIX_BYTES: usize = 16;
+pub(crate) const PREFIX_BYTES: usize = 16;
 
 /// Where a poll starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -195,7 +195,7 @@ impl Selection {
     }
 
     /// Returns where the caller should search for the next batch.
-    pub fn looking_for(&self) -> Start {
+    pub(crate) fn looking_for(&self) -> Start {
         self.next.map_or(self.start, Start::Offset)
     }
 

@@ -13,24 +13,20 @@ use biplane_journal::DiskOp;
 use biplane_wire::{Op, xxh3};
 
 /// Size of `purge.gen`.
-pub const FILE_BYTES: usize = 16;
+pub(crate) const FILE_BYTES: usize = 16;
 /// Name of that file in the partition folder.
-pub const FILE_NAME: &str = "purge.gen";
+pub(crate) const FILE_NAME: &str = "purge.gen";
 
 /// Encodes the content of `purge.gen`.
-pub fn encode(generation: u64, created_revision: u64) -> [u8; FILE_BYTES] {
+pub(crate) fn encode(generation: u64, created_revision: u64) -> [u8; FILE_BYTES] {
     let mut out = [0; FILE_BYTES];
     out[..8].copy_from_slice(&generation.to_le_bytes());
     out[8..].copy_from_slice(&created_revision.to_le_bytes());
     out
 }
 
-/// Decodes the generation in `purge.gen`. Returns 0 if the file is short or of another incarnation.
-pub fn decode(bytes: &[u8], created_revision: u64) -> u64 {
-    generation(bytes, created_revision).unwrap_or(0)
-}
-
-/// Works like [`decode`], but returns `None` for such a file.
+/// Decodes the generation in `purge.gen`. Returns `None` if the file is short or of another
+/// incarnation.
 pub(crate) fn generation(bytes: &[u8], created_revision: u64) -> Option<u64> {
     let (generation, rest) = bytes.split_first_chunk()?;
     let revision = u64::from_le_bytes(*rest.first_chunk()?);
@@ -38,9 +34,9 @@ pub(crate) fn generation(bytes: &[u8], created_revision: u64) -> Option<u64> {
 }
 
 /// Name of the file that records the op of the last purge.
-pub const FLOOR_NAME: &str = "purge.floor";
+pub(crate) const FLOOR_NAME: &str = "purge.floor";
 /// Size of that file.
-pub const FLOOR_BYTES: usize = 40;
+pub(crate) const FLOOR_BYTES: usize = 40;
 
 /// The value of the state, the fourth 8-byte field of `purge.floor`, once the purge has finished.
 /// Releases up to 0.5.0 write 0 there and ignore the field.
@@ -48,7 +44,7 @@ const FINISHED: u64 = 4;
 
 /// The content of `purge.floor`: the generation and the op of the last purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Floor {
+pub(crate) struct Floor {
     /// The purge generation.
     pub generation: u64,
     /// Committed ops up to this one have no effect any more.
@@ -72,7 +68,7 @@ impl Floor {
     }
 
     /// Encodes the file.
-    pub fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
+    pub(crate) fn encode(&self, created_revision: u64) -> [u8; FLOOR_BYTES] {
         let state = match (self.is_ahead, self.is_unmarked) {
             (true, _) => 1,
             (false, true) => 2,
@@ -99,7 +95,7 @@ impl Floor {
     }
 
     /// Decodes the file. Returns `None` if it is damaged or of another incarnation.
-    pub fn decode(bytes: &[u8], created_revision: u64) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8], created_revision: u64) -> Option<Self> {
         let bytes: &[u8; FLOOR_BYTES] = bytes.try_into().ok()?;
         let field = |at: usize| {
             let field = bytes[at..].first_chunk::<8>().copied();
@@ -173,9 +169,9 @@ mod tests {
         let mut want = [0; 16];
         (want[0], want[8]) = (2, 0x39);
         assert_eq!(bytes, want);
-        assert_eq!(decode(&bytes, 57), 2);
-        assert_eq!(decode(&bytes, 58), 0);
-        assert_eq!(decode(&bytes[..15], 57), 0);
-        assert_eq!(decode(&[], 57), 0);
+        assert_eq!(generation(&bytes, 57), Some(2));
+        assert_eq!(generation(&bytes, 58), None);
+        assert_eq!(generation(&bytes[..15], 57), None);
+        assert_eq!(generation(&[], 57), None);
     }
 }

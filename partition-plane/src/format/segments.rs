@@ -162,7 +162,7 @@ impl Segments {
     }
 
     /// Changes the size at which segments are sealed from here on.
-    pub fn set_segment_size(&mut self, segment_size: u64) {
+    pub(crate) fn set_segment_size(&mut self, segment_size: u64) {
         self.segment_size = segment_size.max(1);
     }
 
@@ -404,7 +404,7 @@ impl Segments {
     }
 
     /// Returns where to start reading for the first batch at or after `timestamp`.
-    pub fn locate_timestamp(&self, timestamp: u64) -> Option<Location> {
+    pub(crate) fn locate_timestamp(&self, timestamp: u64) -> Option<Location> {
         let fits = |segment: &&Segment| segment.size > 0 && segment.max_timestamp >= timestamp;
         Some(self.list.iter().find(fits)?.locate_timestamp(timestamp))
     }
@@ -478,7 +478,7 @@ impl Segments {
     }
 
     /// Removes and returns the oldest segment, unless it is the active one.
-    pub fn remove_oldest(&mut self) -> Option<Segment> {
+    pub(crate) fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);
             self.change_count += 1;

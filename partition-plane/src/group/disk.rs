@@ -423,7 +423,7 @@ impl Group {
             Some(PurgeEvent::Emptied) => {
                 cx.transfer_provider.forget(self.part.id());
                 self.polls.abandon(&self.part, cx);
-                self.polls.forget_served(None);
+                self.polls.forget_served();
                 self.clients.on_purged(cx);
                 let flusher = &mut self.storage.flusher;
                 flusher.remove_unfinished_above(0, &self.part, cx);

@@ -13,7 +13,6 @@ use biplane_wire::{FrameBuffer, HEADER_SIZE, Operation, PartitionKey, RoutedRequ
 use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::offset_request::OffsetRequest;
-pub use crate::format::own_request::AUTO_COMMIT_CLIENT;
 use crate::format::status;
 use crate::log::dedup::Verdict;
 use crate::log::state::LogState;
@@ -36,7 +35,7 @@ pub(crate) enum AdmissionCheck {
 /// # Errors
 ///
 /// The status of the first check that fails.
-pub fn convert(request: &mut FrameBuffer, partition: PartitionKey) -> Result<(), u32> {
+pub(crate) fn convert(request: &mut FrameBuffer, partition: PartitionKey) -> Result<(), u32> {
     let header = *request.header::<RoutedRequestHeader>();
     if header.operation() != Operation::SendMessages {
         return Ok(());

@@ -16,12 +16,12 @@ use crate::format::fingerprint::{ContentDigest, Fingerprint};
 use crate::node::requests::fingerprints::{Fingerprints, RequestKey};
 
 /// Width of the window of one client, in request numbers.
-pub const WINDOW_BITS: u64 = 128;
+pub(crate) const WINDOW_BITS: u64 = 128;
 
 /// One client's entry, as a state transfer sends it in the `CONSUMER_OFFSETS` artifact (chapter 04
 /// section 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The user that the session belongs to. Another user under the same client id is a new client.
     pub user_id: u32,
     /// Highest committed request number.
@@ -35,7 +35,7 @@ pub struct Entry {
 
 /// The result of looking up a request number in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The number is unused: execute the request.
     New,
     /// The same request is prepared or queued: reply `TransientNotCommitted`.
@@ -46,7 +46,7 @@ pub enum Verdict {
 
 /// The entries of one partition's clients, and the requests in flight on a primary.
 #[derive(Debug, Clone)]
-pub struct Dedup {
+pub(crate) struct Dedup {
     /// Each client's entry, and the request numbers that its latest login has used.
     entries: ClientTable<(Entry, LoginWindow)>,
     capacity: usize,
@@ -61,7 +61,7 @@ pub struct Dedup {
 
 impl Dedup {
     /// Returns an empty table for at most `capacity` clients.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self {
             entries: ClientTable::default(),
             capacity: capacity.max(1),
@@ -71,13 +71,13 @@ impl Dedup {
     }
 
     /// The maximum number of clients in the table.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
     /// Looks up request number `request` of `client`, logged in as `user_id`. The client
     /// `u128::MAX` stands for auto-commits, whose requests are always new.
-    pub fn check(&self, client: u128, user_id: u32, request: u64) -> Verdict {
+    pub(crate) fn check(&self, client: u128, user_id: u32, request: u64) -> Verdict {
         if client == u128::MAX {
             return Verdict::New;
         }
@@ -142,7 +142,7 @@ impl Dedup {
     }
 
     /// Remembers a request that was prepared or queued.
-    pub fn began(&mut self, client: u128, request: u64) {
+    pub(crate) fn began(&mut self, client: u128, request: u64) {
         if client != u128::MAX {
             self.in_flight.push(((client, request), None));
         }
@@ -161,19 +161,20 @@ impl Dedup {
 
     /// Forgets an in-flight request that will not commit here, such as one that was denied when it
     /// left the request queue.
-    pub fn ended(&mut self, client: u128, request: u64) {
+    pub(crate) fn ended(&mut self, client: u128, request: u64) {
         if let Some(at) = self.find_in_flight(client, request) {
             self.in_flight.swap_remove(at);
         }
     }
 
     /// Forgets every request in flight, because the view has changed.
-    pub fn forget_in_flight(&mut self) {
+    pub(crate) fn forget_in_flight(&mut self) {
         self.in_flight.clear();
     }
 
     /// Records the commit of `request` of `client` at `op`.
-    pub fn commit(&mut self, client: u128, user_id: u32, request: u64, op: u64) {
+    #[cfg(test)]
+    pub(crate) fn commit(&mut self, client: u128, user_id: u32, request: u64, op: u64) {
         self.record((client, request), user_id, op, None, None);
     }
 
@@ -246,7 +247,7 @@ impl Dedup {
     }
 
     /// Returns the entries in ascending client order.
-    pub fn entries(&self) -> impl ExactSizeIterator<Item = (u128, Entry)> + '_ {
+    pub(crate) fn entries(&self) -> impl ExactSizeIterator<Item = (u128, Entry)> + '_ {
         self.entries
             .sorted()
             .map(|(client, (entry, _))| (client.0, *entry))
@@ -254,7 +255,7 @@ impl Dedup {
 
     /// Replaces the table with the entries from a state transfer. If they exceed the capacity, the
     /// clients with the newest commits stay.
-    pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
+    pub(crate) fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
         let rows = rows.into_iter().map(|(client, entry)| {
             // A transfer has no content digests, so they are unknown up to the watermark.
             let login_window = LoginWindow::transferred(entry.watermark);

@@ -234,8 +234,8 @@ impl Receipts {
         let highest = window
             .highest_request(client)
             .max(receipt.map(|it| it.request));
-        // Two deliberate bugs: `RequestNumberIsReceipt` takes a row of the deduplication table for a
-        // receipt, and `ExpiredRetryExecuted` executes a send without a receipt however old it is.
+        // Two deliberate bugs: `RequestNumberIsReceipt` takes a row of the deduplication table for
+        // a receipt, and `ExpiredRetryExecuted` executes a send without one however old it is.
         let has_seen_all =
             receipt.is_some() || mutated!(RequestNumberIsReceipt) && highest.is_some();
         match created_after {

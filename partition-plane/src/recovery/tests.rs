@@ -6,7 +6,7 @@
 //! timestamp, the partition, the base offset and the base timestamp. `T` is a timestamp.
 
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};
-use biplane_wire::{GroupId, View};
+use biplane_wire::GroupId;
 
 use biplane_wire::{ClusterId, ReplicaId};
 

@@ -59,7 +59,8 @@ pub const MUTATIONS: &[Expectation] = expect! {
     Mutation::Core(Bug::NoHeartbeat), "no-heartbeat": ["O17"] in 300 of Calm with &["replicas=3"];
     Mutation::Core(Bug::GapUnreported), "gap-unreported": ["O17"] in 8 of Lite;
     Mutation::Core(Bug::OldSuffixStays), "leftovers-stay": ["panic"] in 12 of Lite;
-    Mutation::Core(Bug::ReplacementTruncatesSuffix), "cut-takes-what-it-keeps": ["O10"] in 700 of Lite;
+    Mutation::Core(Bug::ReplacementTruncatesSuffix), "cut-takes-what-it-keeps":
+        ["O10"] in 700 of Lite;
     Mutation::DirectoryIsNotSynced, "directory-is-not-synced":
         ["O3", "O4", "O10", "O16"] in 20 of Lite with &["replicas=3"];
     Mutation::SuperblockInPlace, "superblock-in-place":
@@ -93,19 +94,23 @@ pub const MUTATIONS: &[Expectation] = expect! {
         ["O17"] in 20 of Net with &["replicas=3", "budget=32", "clients=8", "think=5"];
     Mutation::Core(Bug::UnverifiedRecordUnserved), "doubted-record-unserved":
         ["O17"] in 200 of Decay with &["replicas=3", "misdirect=100"];
-    Mutation::Core(Bug::LeaseNotSkipped), "lease-not-skipped": ["O5"] in 20 of Crash with &["replicas=1"];
+    Mutation::Core(Bug::LeaseNotSkipped), "lease-not-skipped":
+        ["O5"] in 20 of Crash with &["replicas=1"];
     Mutation::Core(Bug::RedoRemovedBeforeMark), "salvage-marks-last": ["O10"] in 200 of Crash with
         &["replicas=3", "recovery=true", "crash=700", "absence=100", "safety=10"];
     Mutation::Core(Bug::RootNotAdopted), "root-not-adopted":
         ["O1", "O14", "O17"] in 40 of Crash with &["replicas=3", "operator=true", "mishaps=true"];
-    Mutation::Core(Bug::GroupsStayApart), "groups-stay-apart": ["O17"] in 20 of Crash with &["replicas=3"];
-    Mutation::Core(Bug::OwnClockWins), "own-clock-wins": ["O25"] in 40 of Calm with &["replicas=3", "mishaps=true"];
+    Mutation::Core(Bug::GroupsStayApart), "groups-stay-apart":
+        ["O17"] in 20 of Crash with &["replicas=3"];
+    Mutation::Core(Bug::OwnClockWins), "own-clock-wins":
+        ["O25"] in 40 of Calm with &["replicas=3", "mishaps=true"];
     Mutation::Core(Bug::PermissionsOutliveIds), "grants-outlive-ids": ["O26"] in 20 of Calm with
         &["replicas=3", "users=true", "churn=true", "clients=6", "requests=1500"];
     // Without O28, which would object before a batch is stored twice.
     Mutation::Core(Bug::ExpiredRetryExecuted), "horizon-ignored": ["O27"] in 20 of Net with
         &["replicas=1", "v12=4", "linkfaults=30000", "crash=700", "absence=100", "silent=O28"];
-    Mutation::Core(Bug::RequestNumberIsReceipt), "row-without-receipt": ["O28"] in 100 of Net with LONE_RESTARTS;
+    Mutation::Core(Bug::RequestNumberIsReceipt), "row-without-receipt":
+        ["O28"] in 100 of Net with LONE_RESTARTS;
     Mutation::Core(Bug::UnknownProducerAccepted), "unknown-producer-accepted":
         ["O27"] in 20 of Net with LONE_RESTARTS;
     Mutation::Core(Bug::InheritedProducerForgotten), "inherited-producer-forgotten":

@@ -43,7 +43,7 @@ impl VirtualDisk {
 
     /// The bytes at a place of a file, if a crash cannot take them.
     #[must_use]
-    pub fn bytes_at(&self, path: &DiskPath, place: &Range<u64>) -> Option<Vec<u8>> {
+    pub(crate) fn bytes_at(&self, path: &DiskPath, place: &Range<u64>) -> Option<Vec<u8>> {
         let file = self.tree.file(path).ok()?;
         let bytes = file
             .durable()
@@ -64,7 +64,7 @@ impl VirtualDisk {
 
     /// Makes reads of a range return `bytes`, from its beginning on. Returns false, and does
     /// nothing, if the range is not durable.
-    pub fn misplace(
+    pub(crate) fn misplace(
         &mut self,
         path: &DiskPath,
         place: &Range<u64>,

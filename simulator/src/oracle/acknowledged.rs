@@ -12,7 +12,7 @@ use super::{GroupKey, Violation};
 
 /// The request an answer was for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Acknowledgement {
+pub(crate) struct Acknowledgement {
     /// Client.
     pub client: ClientId,
     /// Number of its request.
@@ -21,7 +21,7 @@ pub struct Acknowledgement {
 
 /// Everything acknowledged so far.
 #[derive(Debug, Default)]
-pub struct Acknowledged {
+pub(crate) struct Acknowledged {
     groups: BTreeMap<GroupKey, BTreeMap<Op, Acknowledgement>>,
     /// Answers and final ops checked.
     pub checked: u64,
@@ -33,7 +33,7 @@ impl Acknowledged {
     /// # Errors
     ///
     /// The canonical log does not hold the request there.
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         node: u8,
         key: GroupKey,
@@ -65,18 +65,17 @@ impl Acknowledged {
             .split_off(&prefix.next());
     }
 
-    /// Number of acknowledged ops.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.groups.values().map(BTreeMap::len).sum()
-    }
-
     /// At the end: a replica that applied up to `commit_min` covers every acknowledged op.
     ///
     /// # Errors
     ///
     /// The first op it does not cover.
-    pub fn covered(&mut self, node: u8, key: GroupKey, commit_min: Op) -> Result<(), Violation> {
+    pub(crate) fn covered(
+        &mut self,
+        node: u8,
+        key: GroupKey,
+        commit_min: Op,
+    ) -> Result<(), Violation> {
         let Some(ops) = self.groups.get(&key) else {
             return Ok(());
         };

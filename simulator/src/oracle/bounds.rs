@@ -8,7 +8,7 @@ use crate::machine::Bound;
 
 /// Counts what was checked, and remembers the sizes at the moment when the cluster became idle.
 #[derive(Debug, Default)]
-pub struct Bounds {
+pub(crate) struct Bounds {
     at_rest: BTreeMap<(u8, u64, &'static str), u64>,
     /// Limits compared.
     pub checked: u64,
@@ -20,7 +20,7 @@ impl Bounds {
     /// # Errors
     ///
     /// The first that is above its limit.
-    pub fn check(&mut self, node: u8, bounds: &[Bound]) -> Result<(), Violation> {
+    pub(crate) fn check(&mut self, node: u8, bounds: &[Bound]) -> Result<(), Violation> {
         self.checked += bounds.len() as u64;
         let Some(bound) = bounds.iter().find(|bound| bound.is > bound.most) else {
             return Ok(());
@@ -33,7 +33,7 @@ impl Bounds {
     }
 
     /// Records a node's sizes when the cluster has become idle.
-    pub fn rest(&mut self, node: u8, bounds: &[Bound]) {
+    pub(crate) fn rest(&mut self, node: u8, bounds: &[Bound]) {
         for bound in bounds {
             let place = (node, bound.group.0, bound.what);
             self.at_rest.insert(place, bound.is);
@@ -46,7 +46,7 @@ impl Bounds {
     /// # Errors
     ///
     /// Something grew meanwhile.
-    pub fn rested(&mut self, node: u8, bounds: &[Bound]) -> Result<(), Violation> {
+    pub(crate) fn rested(&mut self, node: u8, bounds: &[Bound]) -> Result<(), Violation> {
         self.checked += bounds.len() as u64;
         let grew = bounds.iter().find_map(|bound| {
             let before = *self.at_rest.get(&(node, bound.group.0, bound.what))?;

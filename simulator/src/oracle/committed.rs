@@ -13,7 +13,7 @@ use super::{GroupKey, Violation};
 
 /// The canonical log of one group.
 #[derive(Debug, Default)]
-pub struct Canon {
+pub(crate) struct Canon {
     entries: Vec<Message>,
     /// The view in which an op was first seen to be committed; it may be later than the one in
     /// which it was prepared.
@@ -23,46 +23,46 @@ pub struct Canon {
 impl Canon {
     /// The highest op that any replica committed.
     #[must_use]
-    pub fn last(&self) -> Op {
+    pub(crate) fn last(&self) -> Op {
         Op(self.entries.len() as u64)
     }
 
     /// The canonical prepare of `op`.
     #[must_use]
-    pub fn get(&self, op: Op) -> Option<&Message> {
+    pub(crate) fn get(&self, op: Op) -> Option<&Message> {
         self.entries
             .get(usize::try_from(op.0.checked_sub(1)?).ok()?)
     }
 
     /// Its header.
     #[must_use]
-    pub fn header(&self, op: Op) -> Option<&PrepareHeader> {
+    pub(crate) fn header(&self, op: Op) -> Option<&PrepareHeader> {
         self.get(op).map(|message| message.header())
     }
 
     /// Its identity.
     #[must_use]
-    pub fn identity(&self, op: Op) -> Option<Checksum> {
+    pub(crate) fn identity(&self, op: Op) -> Option<Checksum> {
         self.header(op).map(|header| header.frame.checksum())
     }
 
     /// The view in which an op was committed: views before it knew nothing of that, and one that
     /// starts late need not have it.
     #[must_use]
-    pub fn view(&self, op: Op) -> Option<View> {
+    pub(crate) fn view(&self, op: Op) -> Option<View> {
         let prepared = self.header(op)?.frame.view();
         Some(self.views.get(&op).copied().unwrap_or(prepared))
     }
 
     /// The log, from op one.
-    pub fn iter(&self) -> impl Iterator<Item = &Message> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Message> {
         self.entries.iter()
     }
 }
 
 /// What a commit did to the canonical log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commit {
+pub(crate) enum Commit {
     /// It is the first commit of this op.
     First,
     /// Others committed it before.
@@ -71,7 +71,7 @@ pub enum Commit {
 
 /// The canonical logs.
 #[derive(Debug, Default)]
-pub struct Committed {
+pub(crate) struct Committed {
     groups: BTreeMap<GroupKey, Canon>,
     /// Ops compared with the canonical one.
     pub compared: u64,
@@ -82,7 +82,7 @@ pub struct Committed {
 impl Committed {
     /// The canonical log of a group.
     #[must_use]
-    pub fn canon(&self, key: GroupKey) -> Option<&Canon> {
+    pub(crate) fn canon(&self, key: GroupKey) -> Option<&Canon> {
         self.groups.get(&key)
     }
 
@@ -93,17 +93,17 @@ impl Committed {
 
     /// The canonical prepare of an op.
     #[must_use]
-    pub fn canonical(&self, key: GroupKey, op: Op) -> Option<&Message> {
+    pub(crate) fn canonical(&self, key: GroupKey, op: Op) -> Option<&Message> {
         self.canon(key)?.get(op)
     }
 
     /// All canonical logs.
-    pub fn groups(&self) -> impl Iterator<Item = (&GroupKey, &Canon)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&GroupKey, &Canon)> {
         self.groups.iter()
     }
 
     /// The first replica to commit `op` is in `view`.
-    pub fn first_in(&mut self, key: GroupKey, op: Op, view: View) {
+    pub(crate) fn first_in(&mut self, key: GroupKey, op: Op, view: View) {
         self.groups.entry(key).or_default().views.insert(op, view);
     }
 
@@ -137,7 +137,7 @@ impl Committed {
     /// # Errors
     ///
     /// The claim it breaks.
-    pub fn commit(
+    pub(crate) fn commit(
         &mut self,
         node: u8,
         key: GroupKey,
@@ -201,7 +201,7 @@ pub(crate) fn is_stand_in(header: &PrepareHeader) -> bool {
 
 /// A prepare as people read it.
 #[must_use]
-pub fn describe(header: &PrepareHeader) -> String {
+pub(crate) fn describe(header: &PrepareHeader) -> String {
     format!(
         "op {} ({:016x}, view {}, {:?}, client {:x} request {})",
         header.op(),

@@ -14,7 +14,7 @@ use crate::machine::commit_min;
 
 /// Why a group has not converged yet, or `None` when it has.
 #[must_use]
-pub fn waiting_for(looks: &[Look<'_>], oracles: &Oracles) -> Option<String> {
+pub(crate) fn waiting_for(looks: &[Look<'_>], oracles: &Oracles) -> Option<String> {
     let mut groups: BTreeSet<GroupId> = BTreeSet::new();
     for look in looks {
         let Some(machine) = look.machine else {
@@ -34,7 +34,7 @@ pub fn waiting_for(looks: &[Look<'_>], oracles: &Oracles) -> Option<String> {
 
 /// A group whose replicas have nothing to do and are not the same: waiting will not help.
 #[must_use]
-pub fn diverged(looks: &[Look<'_>], oracles: &Oracles) -> Option<Violation> {
+pub(crate) fn diverged(looks: &[Look<'_>], oracles: &Oracles) -> Option<Violation> {
     let machines = looks.iter().filter_map(|look| look.machine);
     let groups: BTreeSet<GroupId> = machines.flat_map(|machine| machine.groups()).collect();
     groups.into_iter().find_map(|group| {
@@ -107,7 +107,7 @@ fn group_waits(looks: &[Look<'_>], oracles: &Oracles, group: GroupId) -> Option<
 /// # Errors
 ///
 /// The first claim that does not.
-pub fn check(looks: &[Look<'_>], oracles: &mut Oracles) -> Result<(), Violation> {
+pub(crate) fn check(looks: &[Look<'_>], oracles: &mut Oracles) -> Result<(), Violation> {
     if let Some(text) = waiting_for(looks, oracles) {
         return Err(Violation {
             oracle: "O14 convergence",

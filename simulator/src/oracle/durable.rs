@@ -42,7 +42,7 @@ impl<T> Known<T> {
 
 /// Views in a superblock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DurableViews {
+pub(crate) struct DurableViews {
     /// View.
     pub view: View,
     /// Last view in which the replica was normal.
@@ -57,7 +57,7 @@ type LogEntries = BTreeMap<Op, (Checksum, Range<usize>)>;
 
 /// The reader, with what it remembers.
 #[derive(Debug, Default)]
-pub struct DurableReader {
+pub(crate) struct DurableReader {
     logs: BTreeMap<(u8, DiskPath), Known<LogEntries>>,
     /// By node and folder; both copies.
     superblocks: BTreeMap<(u8, DiskPath), [SuperblockFile; 2]>,
@@ -70,7 +70,7 @@ type SuperblockFile = (Option<DiskPath>, Known<SuperblockCopy>);
 
 impl DurableReader {
     /// Whether a crash now would leave this prepare in the log file.
-    pub fn holds(
+    pub(crate) fn holds(
         &mut self,
         node: u8,
         disk: &VirtualDisk,
@@ -96,7 +96,7 @@ impl DurableReader {
 
     /// Where the record of a prepare stands in the log file, when a crash now would leave it
     /// there.
-    pub fn place(
+    pub(crate) fn place(
         &mut self,
         node: u8,
         disk: &VirtualDisk,
@@ -110,7 +110,7 @@ impl DurableReader {
     }
 
     /// All records that a crash now would leave in the log file, by op.
-    pub fn records(
+    pub(crate) fn records(
         &mut self,
         node: u8,
         disk: &VirtualDisk,
@@ -137,7 +137,7 @@ impl DurableReader {
     }
 
     /// The newest views a crash now would leave in the superblock.
-    pub fn views(&mut self, node: u8, disk: &VirtualDisk, dir: &DiskPath) -> DurableViews {
+    pub(crate) fn views(&mut self, node: u8, disk: &VirtualDisk, dir: &DiskPath) -> DurableViews {
         let file = |name| (dir.join(name).ok(), Known::default());
         let copies = self.superblocks.entry((node, dir.clone()));
         let copies = copies.or_insert_with(|| ["superblock.a", "superblock.b"].map(file));
@@ -156,7 +156,7 @@ impl DurableReader {
     }
 
     /// A node's disk was replaced.
-    pub fn forget(&mut self, node: u8) {
+    pub(crate) fn forget(&mut self, node: u8) {
         self.logs.retain(|(owner, _), _| *owner != node);
         self.superblocks.retain(|(owner, _), _| *owner != node);
         self.lines.remove(&node);

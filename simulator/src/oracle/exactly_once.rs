@@ -14,7 +14,7 @@ type Request = (ClientId, RequestNumber);
 
 /// What was committed, answered and sent, and when.
 #[derive(Debug, Default)]
-pub struct ExactlyOnce {
+pub(crate) struct ExactlyOnce {
     committed: BTreeMap<(GroupKey, Request), Op>,
     answered: BTreeMap<GroupId, (GroupKey, Op)>,
     /// The highest op that had been answered when a request was first sent.
@@ -29,7 +29,11 @@ impl ExactlyOnce {
     /// # Errors
     ///
     /// The request had committed before.
-    pub fn committed(&mut self, key: GroupKey, header: &PrepareHeader) -> Result<(), Violation> {
+    pub(crate) fn committed(
+        &mut self,
+        key: GroupKey,
+        header: &PrepareHeader,
+    ) -> Result<(), Violation> {
         let request = (header.client(), header.request());
         if key.group.is_metadata() && header.operation() == Operation::Logout {
             // The session is gone, and with it what its numbers stood for: the client may begin
@@ -70,7 +74,7 @@ impl ExactlyOnce {
     }
 
     /// A client sends a request, perhaps not for the first time.
-    pub fn sends(&mut self, group: GroupId, client: ClientId, request: RequestNumber) {
+    pub(crate) fn sends(&mut self, group: GroupId, client: ClientId, request: RequestNumber) {
         let answered = self.answered.get(&group).copied();
         self.sent
             .entry((group, (client, request)))
@@ -82,7 +86,7 @@ impl ExactlyOnce {
     /// # Errors
     ///
     /// The op is not above one that had been answered before the request was first sent.
-    pub fn answers(
+    pub(crate) fn answers(
         &mut self,
         key: GroupKey,
         client: ClientId,

@@ -13,7 +13,7 @@ use super::{GroupKey, Violation};
 
 /// Bodies and installed states.
 #[derive(Debug, Default)]
-pub struct Faithful {
+pub(crate) struct Faithful {
     /// Nodes that installed metadata and were not compared since.
     installed: BTreeSet<u8>,
     /// Bodies compared.
@@ -28,7 +28,7 @@ impl Faithful {
     /// # Errors
     ///
     /// The bodies differ.
-    pub fn again(
+    pub(crate) fn again(
         &mut self,
         node: u8,
         key: GroupKey,
@@ -45,13 +45,13 @@ impl Faithful {
     }
 
     /// A node installed transferred metadata.
-    pub fn installed(&mut self, node: u8) {
+    pub(crate) fn installed(&mut self, node: u8) {
         self.installed.insert(node);
     }
 
     /// Nodes whose installed state is to be compared with another's at the same op.
     #[must_use]
-    pub fn pending(&self) -> Vec<u8> {
+    pub(crate) fn pending(&self) -> Vec<u8> {
         self.installed.iter().copied().collect()
     }
 
@@ -60,7 +60,7 @@ impl Faithful {
     /// # Errors
     ///
     /// Their states differ.
-    pub fn state(
+    pub(crate) fn state(
         &mut self,
         key: GroupKey,
         op: Op,

@@ -13,7 +13,7 @@ use super::committed::{Canon, describe};
 
 /// Sessions as the canonical log and the clients have them.
 #[derive(Debug, Default)]
-pub struct Fencing {
+pub(crate) struct Fencing {
     /// The newest registration of a client in the canonical log.
     epochs: BTreeMap<ClientId, Op>,
     /// Sessions under which a numbered request was sent.
@@ -24,7 +24,7 @@ pub struct Fencing {
 
 impl Fencing {
     /// A client sends a numbered metadata request.
-    pub fn sends(&mut self, client: ClientId, request: RequestNumber, session: u64) {
+    pub(crate) fn sends(&mut self, client: ClientId, request: RequestNumber, session: u64) {
         self.sent
             .entry((client, request))
             .or_default()
@@ -43,7 +43,7 @@ impl Fencing {
     /// # Errors
     ///
     /// Every session it was sent under is older than the client's registration below it.
-    pub fn committed(&mut self, header: &PrepareHeader) -> Result<(), Violation> {
+    pub(crate) fn committed(&mut self, header: &PrepareHeader) -> Result<(), Violation> {
         let client = header.client();
         if header.operation() == Operation::Register {
             self.epochs.insert(client, header.op());
@@ -80,7 +80,7 @@ impl Fencing {
     /// # Errors
     ///
     /// The canonical log has something else at the op that is its session.
-    pub fn registered(
+    pub(crate) fn registered(
         &mut self,
         client: ClientId,
         session: u64,

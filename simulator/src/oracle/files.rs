@@ -10,7 +10,7 @@ use crate::disk::VirtualDisk;
 
 /// What a node promised of one group, at the moment of a crash.
 #[derive(Debug)]
-pub struct Promise {
+pub(crate) struct Promise {
     /// The group.
     pub key: GroupKey,
     /// Folder of its superblock.
@@ -25,7 +25,7 @@ pub struct Promise {
 
 /// Counts what was checked.
 #[derive(Debug, Default)]
-pub struct Files {
+pub(crate) struct Files {
     reader: DurableReader,
     /// Records looked for.
     pub checked: u64,
@@ -37,7 +37,7 @@ impl Files {
     /// # Errors
     ///
     /// A promised view or record that is not there.
-    pub fn crashed(
+    pub(crate) fn crashed(
         &mut self,
         node: u8,
         disk: &VirtualDisk,
@@ -71,7 +71,7 @@ impl Files {
     }
 
     /// A node's disk was replaced.
-    pub fn forget(&mut self, node: u8) {
+    pub(crate) fn forget(&mut self, node: u8) {
         self.reader.forget(node);
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn group_of(frame: &ReplicaFrame) -> Option<GroupId> {
 
 /// Counts what was checked.
 #[derive(Debug, Default)]
-pub struct Isolation {
+pub(crate) struct Isolation {
     frames: u64,
     /// Groups that were looked at beside the one a frame was for.
     pub checked: u64,
@@ -31,7 +31,7 @@ pub struct Isolation {
 
 impl Isolation {
     /// Whether digests are taken around the next frame.
-    pub fn wants_digests(&mut self) -> bool {
+    pub(crate) fn wants_digests(&mut self) -> bool {
         self.frames += 1;
         self.frames.is_multiple_of(DIGEST_EVERY)
     }
@@ -42,7 +42,7 @@ impl Isolation {
     /// # Errors
     ///
     /// Another group changed.
-    pub fn frame(
+    pub(crate) fn frame(
         &mut self,
         node: u8,
         of: GroupId,

@@ -16,8 +16,7 @@ use biplane_partition_plane::offset_request::OffsetRequest;
 use biplane_wire::v12::FetchEntry;
 use biplane_wire::{
     Batch, ClientId, Codec as _, GroupId, Message, Op, Operation, PrepareHeader, Verify,
-    response::{PolledMessages, SendConfirmations},
-    xxh3,
+    response::PolledMessages, xxh3,
 };
 
 use self::purges::Numbering;
@@ -40,7 +39,7 @@ const JUMP_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 
 /// What is at an offset: the id of the message and a digest of what it carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Value {
+pub(crate) struct Value {
     /// Id the producer gave.
     pub id: u128,
     /// Digest of payload and user headers.
@@ -71,7 +70,7 @@ struct Epoch {
 
 /// The messages of one partition.
 #[derive(Debug, Default)]
-pub struct Partition {
+pub(crate) struct Partition {
     /// The present one last; there is one as soon as there is a message or a marker.
     epochs: Vec<Epoch>,
     /// Purges that metadata has committed.
@@ -103,7 +102,7 @@ impl Partition {
 
     /// The offset the next message gets, unless a purge comes before it.
     #[must_use]
-    pub fn next_offset(&self) -> u64 {
+    pub(crate) fn next_offset(&self) -> u64 {
         self.epochs.last().map_or(0, |epoch| epoch.next)
     }
 
@@ -125,7 +124,7 @@ impl Partition {
 
     /// Returns the offset below which all messages must be served.
     #[must_use]
-    pub fn owed(&self) -> u64 {
+    pub(crate) fn owed(&self) -> u64 {
         if self.awaits_purge() {
             0
         } else {
@@ -135,13 +134,13 @@ impl Partition {
 
     /// Whether metadata has committed a purge whose marker the log lacks.
     #[must_use]
-    pub fn awaits_purge(&self) -> bool {
+    pub(crate) fn awaits_purge(&self) -> bool {
         self.purges > self.generation()
     }
 
     /// The message at an offset.
     #[must_use]
-    pub fn get(&self, offset: u64) -> Option<Value> {
+    pub(crate) fn get(&self, offset: u64) -> Option<Value> {
         self.epochs.last()?.get(offset)
     }
 
@@ -243,7 +242,7 @@ impl Epoch {
 
 /// The messages of all partitions.
 #[derive(Debug, Default)]
-pub struct Messages {
+pub(crate) struct Messages {
     partitions: BTreeMap<GroupKey, Partition>,
     /// Messages that got an offset.
     pub assigned: u64,
@@ -331,7 +330,7 @@ fn is_marker(prepare: &Message, key: ConsumerKey) -> bool {
 impl Messages {
     /// The messages of a partition.
     #[must_use]
-    pub fn partition(&self, key: GroupKey) -> Option<&Partition> {
+    pub(crate) fn partition(&self, key: GroupKey) -> Option<&Partition> {
         self.partitions.get(&key)
     }
 
@@ -358,7 +357,7 @@ impl Messages {
     ///
     /// An offset that is skipped or used again, a message that is there twice, or a batch that
     /// does not verify.
-    pub fn committed(
+    pub(crate) fn committed(
         &mut self,
         key: GroupKey,
         prepare: &Message,
@@ -506,12 +505,6 @@ impl Messages {
         };
         partition.told = partition.told.max(end.min(partition.end()));
         Ok(())
-    }
-
-    /// A client is told that its messages up to before `end` are kept.
-    pub fn told(&mut self, key: GroupKey, end: u64) {
-        let partition = self.partitions.entry(key).or_default();
-        partition.told = partition.told.max((partition.generation(), end));
     }
 
     /// A lone replica has lost what it had not synced.

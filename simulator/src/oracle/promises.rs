@@ -18,7 +18,7 @@ use biplane_wire::{
 };
 
 use self::recorded::Announced;
-pub use self::recorded::OpenRecord;
+pub(crate) use self::recorded::OpenRecord;
 use super::committed::describe;
 use super::durable::DurableReader;
 use super::files::Promise;
@@ -28,7 +28,7 @@ use crate::machine::GroupFacts;
 
 /// What nodes promised.
 #[derive(Debug, Default)]
-pub struct Promises {
+pub(crate) struct Promises {
     reader: DurableReader,
     /// Durable acknowledgements by node and group.
     given: BTreeMap<(u8, GroupKey), BTreeMap<Op, Checksum>>,
@@ -72,7 +72,7 @@ impl Promises {
     /// # Errors
     ///
     /// The promise in it that the node cannot keep.
-    pub fn send(&mut self, look: Look<'_>, message: &Message) -> Result<(), Violation> {
+    pub(crate) fn send(&mut self, look: Look<'_>, message: &Message) -> Result<(), Violation> {
         let view = message.generic().frame.view();
         match message.command() {
             Command::PrepareOk => {
@@ -196,7 +196,7 @@ impl Promises {
     }
 
     /// Whether a node has a prepare in memory or in durable bytes, by inspection.
-    pub fn holds(
+    pub(crate) fn holds(
         &mut self,
         look: Look<'_>,
         group: GroupId,
@@ -229,7 +229,7 @@ impl Promises {
     /// # Errors
     ///
     /// Fewer than a replication quorum.
-    pub fn first_commit(
+    pub(crate) fn first_commit(
         &mut self,
         looks: &[Look<'_>],
         facts: &GroupFacts,
@@ -271,7 +271,7 @@ impl Promises {
     /// # Errors
     ///
     /// A view that fell, also over a restart.
-    pub fn step(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
+    pub(crate) fn step(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
         let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
@@ -309,7 +309,7 @@ impl Promises {
 
     /// What a node acknowledged durably for `op` and is held to.
     #[must_use]
-    pub fn given(&self, node: u8, key: GroupKey, op: Op) -> Option<Checksum> {
+    pub(crate) fn given(&self, node: u8, key: GroupKey, op: Op) -> Option<Checksum> {
         self.given.get(&(node, key))?.get(&op).copied()
     }
 
@@ -318,7 +318,7 @@ impl Promises {
     /// number. So the op was never committed, and a replica that learns of that view from a vote
     /// may drop the op before it follows.
     #[must_use]
-    pub fn is_superseded(&self, key: GroupKey, op: Op, identity: Checksum) -> bool {
+    pub(crate) fn is_superseded(&self, key: GroupKey, op: Op, identity: Checksum) -> bool {
         let of_group = self
             .prepared
             .range((key, View(0), Op::ZERO)..=(key, View(u32::MAX), Op(u64::MAX)));
@@ -342,7 +342,7 @@ impl Promises {
 
     /// What a node promised of each of its groups, above what it has applied.
     #[must_use]
-    pub fn of_node(&self, look: Look<'_>) -> Vec<Promise> {
+    pub(crate) fn of_node(&self, look: Look<'_>) -> Vec<Promise> {
         let promises = look.open_groups().map(|(key, replica, facts)| {
             let place = (look.node, key);
             let above = replica.commit_min().next();
@@ -365,7 +365,7 @@ impl Promises {
     /// # Errors
     ///
     /// A log view on the disk whose log the node would lack after a restart.
-    pub fn crash(&mut self, look: Look<'_>) -> Result<(), Violation> {
+    pub(crate) fn crash(&mut self, look: Look<'_>) -> Result<(), Violation> {
         let mut judged = Ok(());
         for (key, replica, facts) in look.open_groups() {
             let place = (look.node, key);
@@ -384,7 +384,7 @@ impl Promises {
 
     /// A node has quarantined the files of a group: the group starts over there as after a crash,
     /// and without a log of its own.
-    pub fn set_aside(&mut self, look: Look<'_>, group: GroupId) {
+    pub(crate) fn set_aside(&mut self, look: Look<'_>, group: GroupId) {
         let Some(facts) = look.facts(group) else {
             return;
         };
@@ -401,7 +401,7 @@ impl Promises {
     /// # Errors
     ///
     /// An op it forgot.
-    pub fn restart(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
+    pub(crate) fn restart(&mut self, look: Look<'_>, group: GroupId) -> Result<(), Violation> {
         let Some((replica, facts)) = look.open(group) else {
             return Ok(());
         };
@@ -432,7 +432,7 @@ impl Promises {
 
     /// A node applied the deletion of a group: its promises in it mean nothing any more, and an
     /// op that commits elsewhere by one of them was stored when the promise was given.
-    pub fn deleted(&mut self, node: u8, key: GroupKey) {
+    pub(crate) fn deleted(&mut self, node: u8, key: GroupKey) {
         self.release(node, key);
         self.views.remove(&(node, key));
         self.said.remove(&(node, key));
@@ -447,7 +447,7 @@ impl Promises {
     }
 
     /// A node lost its disk on purpose.
-    pub fn wipe(&mut self, node: u8) {
+    pub(crate) fn wipe(&mut self, node: u8) {
         self.reader.forget(node);
         // An op may yet commit by an acknowledgement that was true when it was given.
         let of_node = self.given.keys().filter(|(owner, _)| *owner == node);

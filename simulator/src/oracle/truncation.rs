@@ -13,7 +13,7 @@ use super::{GroupKey, Violation};
 /// Counts what was checked.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Truncation {
+pub(crate) struct Truncation {
     /// Denials and announced ops checked.
     pub checked: u64,
 }
@@ -25,7 +25,7 @@ impl Truncation {
     /// # Errors
     ///
     /// The op it denies although it acknowledged it.
-    pub fn vote(
+    pub(crate) fn vote(
         &mut self,
         node: u8,
         key: GroupKey,
@@ -51,18 +51,17 @@ impl Truncation {
         Ok(())
     }
 
-    /// A primary announces its log. The last argument has no effect.
+    /// A primary announces its log.
     ///
     /// # Errors
     ///
     /// It ends below a committed op, or names another prepare for one.
-    pub fn announcement(
+    pub(crate) fn announcement(
         &mut self,
         node: u8,
         key: GroupKey,
         frame: &Typed<StartViewHeader>,
         canon: Option<&Canon>,
-        _may_be_followed: bool,
     ) -> Result<(), Violation> {
         let (Ok(suffix), Some(canon)) = (Suffix::of_start_view(frame), canon) else {
             return Ok(());
@@ -153,19 +152,19 @@ mod tests {
         let canon = committed.canon(KEY);
         let mut oracle = Truncation::default();
         oracle
-            .announcement(1, KEY, &announcement(2, &second), canon, true)
+            .announcement(1, KEY, &announcement(2, &second), canon)
             .expect("all of it");
-        let short = oracle.announcement(1, KEY, &announcement(1, &first), canon, true);
+        let short = oracle.announcement(1, KEY, &announcement(1, &first), canon);
         assert!(short.is_err());
         // A view that was formed before the commit and starts late need not have it.
         committed.first_in(KEY, Op(2), View(1));
         let canon = committed.canon(KEY);
-        let late = oracle.announcement(1, KEY, &announcement(1, &first), canon, true);
+        let late = oracle.announcement(1, KEY, &announcement(1, &first), canon);
         late.expect("nobody follows it");
         committed.first_in(KEY, Op(2), View(0));
         let canon = committed.canon(KEY);
         let other = entry(2, identity(&first), 21, &[]);
-        let replaced = oracle.announcement(1, KEY, &announcement(2, &other), canon, true);
+        let replaced = oracle.announcement(1, KEY, &announcement(2, &other), canon);
         assert_eq!(replaced.expect_err("replaced").oracle, "O11 truncation");
     }
 }

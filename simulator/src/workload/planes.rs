@@ -41,7 +41,7 @@ const ROOT_ID: u32 = 0;
 
 /// A client of the planes.
 #[derive(Debug)]
-pub struct PlanesWorkload {
+pub(crate) struct PlanesWorkload {
     /// Number of the client; part of every message's id.
     index: u32,
     pub(crate) client: ClientId,
@@ -76,7 +76,7 @@ const TIMES: usize = 8;
 impl PlanesWorkload {
     /// The workload of the client with this number.
     #[must_use]
-    pub fn new(index: u32, options: &Options) -> Self {
+    pub(crate) fn new(index: u32, options: &Options) -> Self {
         // Twins are two clients that share an id: the second uses that of the first.
         let twin = options.twins && index % 2 == 1;
         Self {

@@ -131,7 +131,7 @@ impl World {
                 return Ok(());
             };
             let canon = self.oracles.committed.canon(key);
-            truncation.announcement(node, key, &announcement, canon, true)
+            truncation.announcement(node, key, &announcement, canon)
         }
     }
 

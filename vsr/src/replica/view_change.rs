@@ -35,7 +35,7 @@ impl Replica {
     /// Returns the round of view changes that precedes the current one, if every replica was
     /// primary-elect in it and none could start its view.
     #[must_use]
-    pub fn failed_round(&self) -> Option<FailedRound> {
+    pub(crate) fn failed_round(&self) -> Option<FailedRound> {
         self.role
             .election()?
             .failed_round(&self.config, self.timers.now())

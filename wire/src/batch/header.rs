@@ -249,7 +249,7 @@ impl FrameHeader {
 
     /// Length of the whole frame; cannot overflow, as both lengths are 32 bits.
     #[must_use]
-    pub fn frame_length(&self) -> u64 {
+    pub(crate) fn frame_length(&self) -> u64 {
         FRAME_HEADER_SIZE as u64
             + u64::from(self.payload_length())
             + u64::from(self.user_headers_length())

@@ -93,7 +93,7 @@ impl IncarnationGuard {
         if view.0 < own.0.saturating_add(FAR_VIEWS) {
             // End the wait only when the group has reached that view. Getting close is not enough,
             // because the other incarnation may raise its view just as quickly.
-            // The deliberate bug `HighViewWaitEndsEarly` ends the wait as soon as the views are close.
+            // The deliberate bug `HighViewWaitEndsEarly` ends the wait once the views are close.
             let slack = if biplane_vsr::mutated!(HighViewWaitEndsEarly) {
                 FAR_VIEWS - 1
             } else {

@@ -115,7 +115,7 @@ impl Partition {
 
 impl Messages {
     /// Metadata has committed this many purges of a partition.
-    pub fn purged(&mut self, key: GroupKey, purges: u64) {
+    pub(crate) fn purged(&mut self, key: GroupKey, purges: u64) {
         let partition = self.partitions.entry(key).or_default();
         partition.purges = partition.purges.max(purges);
     }

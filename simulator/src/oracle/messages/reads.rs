@@ -16,10 +16,6 @@ impl Messages {
     /// # Errors
     ///
     /// A message that is not the committed one, or an answer with a gap.
-    pub fn polled(&mut self, node: u8, key: GroupKey, body: &[u8]) -> Result<(), Violation> {
-        self.served(node, key, body, Reading::default())
-    }
-
     pub(crate) fn served(
         &mut self,
         node: u8,

@@ -129,14 +129,14 @@ fn offsets_start_again_after_a_purge_and_only_then() {
     let old = poll(&[batch(&[1, 2], 0)], 2);
     assert!(messages.served(0, key(), &old, knows).is_err());
     messages
-        .polled(0, key(), &poll(&[batch(&[3], 0)], 1))
+        .served(0, key(), &poll(&[batch(&[3], 0)], 1), Reading::default())
         .expect("present");
     messages
-        .polled(0, key(), &poll(&[batch(&[1, 2], 0)], 2))
+        .served(0, key(), &poll(&[batch(&[1, 2], 0)], 2), Reading::default())
         .expect("not purged yet");
     assert!(
         messages
-            .polled(0, key(), &poll(&[batch(&[3, 2], 0)], 2))
+            .served(0, key(), &poll(&[batch(&[3, 2], 0)], 2), Reading::default())
             .is_err()
     );
 }
@@ -167,7 +167,9 @@ fn polls_of_what_was_written_pass_and_others_are_found() {
     commit(&mut messages, 1, &[1, 2], 0).expect("first");
     commit(&mut messages, 2, &[3], 2).expect("next");
     let good = poll_at(&[batch(&[1, 2], 0), batch(&[3], 2)], 3, 2);
-    messages.polled(0, key(), &good).expect("as written");
+    messages
+        .served(0, key(), &good, Reading::default())
+        .expect("as written");
     let cases = [
         poll(&[batch(&[1, 9], 0)], 2),
         poll(&[batch(&[1, 2], 0)], 3),
@@ -176,7 +178,15 @@ fn polls_of_what_was_written_pass_and_others_are_found() {
         poll_at(&[], 0, 3),
     ];
     for case in cases {
-        assert!(messages.polled(0, key(), &case).is_err());
+        assert!(
+            messages
+                .served(0, key(), &case, Reading::default())
+                .is_err()
+        );
     }
-    assert!(messages.polled(0, key(), &[1, 2]).is_err());
+    assert!(
+        messages
+            .served(0, key(), &[1, 2], Reading::default())
+            .is_err()
+    );
 }

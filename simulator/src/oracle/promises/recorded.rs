@@ -15,7 +15,7 @@ use crate::oracle::{GroupKey, Look, Violation};
 
 /// An acknowledged record, which may be the only proof of its op, and its place in the log file.
 #[derive(Clone, Debug)]
-pub struct OpenRecord {
+pub(crate) struct OpenRecord {
     /// Its group.
     pub key: GroupKey,
     /// Its op.
@@ -149,7 +149,7 @@ impl Promises {
     /// The records that a node has acknowledged durably and may not know to be committed, of the
     /// ops for which `owns` holds.
     #[must_use]
-    pub fn open_records(
+    pub(crate) fn open_records(
         &mut self,
         look: Look<'_>,
         owns: impl Fn(GroupId, Op) -> bool,
@@ -182,7 +182,7 @@ impl Promises {
     }
 
     /// All records in the logs of a node, of the ops for which `owns` holds.
-    pub fn inner_records(
+    pub(crate) fn inner_records(
         &mut self,
         look: Look<'_>,
         owns: impl Fn(GroupId, Op) -> bool,
@@ -219,7 +219,7 @@ impl Promises {
 
     /// Notes that a record is corrupted. It was stored when it was acknowledged, so that
     /// acknowledgement still counts for a commit.
-    pub fn damaged(&mut self, node: u8, record: &OpenRecord) {
+    pub(crate) fn damaged(&mut self, node: u8, record: &OpenRecord) {
         let place = (record.key, record.op, record.identity);
         self.from_memory.entry(place).or_default().insert(node);
         let bad = (node, record.key, record.op, record.identity);
