@@ -27,10 +27,7 @@ fn begin_login(cluster: &mut Cluster, node: usize) {
 }
 
 fn assert_forms(cluster: &mut Cluster) {
-    cluster.run_until("all nodes that are up are ready", |cluster| {
-        let mut up = cluster.nodes.iter().filter_map(|node| node.plane.as_ref());
-        up.all(|plane| plane.unready().is_none())
-    });
+    cluster.await_ready();
     let primary = cluster.await_primary();
     cluster.login(primary, ClientId(8));
 }

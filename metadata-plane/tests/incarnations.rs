@@ -174,6 +174,7 @@ fn a_partition_is_new_where_its_creation_was_witnessed() {
     // new.
     cluster.nodes[2].topology.clear();
     cluster.wipe(2);
+    cluster.nodes[2].options.trusts_empty_disk = true;
     cluster.start(2);
     cluster.await_convergence();
     let body = create_topic(0, 1, "u", &[]);
@@ -192,6 +193,7 @@ fn a_node_without_a_disk_that_led_the_first_view_does_not_take_the_past_for_new(
     cluster.await_convergence();
     // The node that led, and created the partition, is voted out and comes back without a disk.
     cluster.wipe(0);
+    cluster.nodes[0].options.trusts_empty_disk = true;
     cluster.nodes[0].topology.clear();
     let body = create_topic(0, 1, "u", &[]);
     let primary = cluster.await_primary();

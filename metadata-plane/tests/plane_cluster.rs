@@ -13,7 +13,7 @@ fn three() -> Cluster {
     assert_eq!(
         cluster.await_primary(),
         0,
-        "replica 0 leads a fresh cluster at once"
+        "replica 0 leads a fresh cluster"
     );
     cluster
 }
@@ -252,6 +252,7 @@ fn wiped_replica_is_repaired_from_the_log() {
     }
     cluster.wipe(2);
     cluster.start(2);
+    cluster.await_ready();
     cluster.await_convergence();
     assert_eq!(cluster.plane(2).commit_min(), Op(41));
     assert!(cluster.delivered.contains_key(&Command::RepairPrepare));
@@ -269,6 +270,7 @@ fn wiped_replica_behind_a_checkpoint_gets_the_state_transferred() {
     assert!(cluster.plane(0).status().checkpoint_op > Op(0));
     cluster.wipe(2);
     cluster.start(2);
+    cluster.await_ready();
     cluster.await_convergence();
     assert!(cluster.delivered.contains_key(&Command::StateChunk));
     assert!(

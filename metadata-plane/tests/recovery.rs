@@ -21,15 +21,8 @@ fn down(count: usize) -> Cluster {
 fn formed(count: usize) -> Cluster {
     let mut cluster = down(count);
     (0..count).for_each(|node| cluster.start(node));
-    await_ready(&mut cluster);
+    cluster.await_ready();
     cluster
-}
-
-fn await_ready(cluster: &mut Cluster) {
-    cluster.run_until("all nodes that are up are ready", |cluster| {
-        let mut up = cluster.nodes.iter().filter_map(|node| node.plane.as_ref());
-        up.all(|plane| plane.unready().is_none())
-    });
 }
 
 /// Creates `count` streams whose names begin with `prefix`.
@@ -83,7 +76,7 @@ fn majority_forms_a_cluster_after_a_wait_and_a_lone_node_never() {
         assert!(cluster.primary().is_some());
         create(&mut cluster, "s", 3);
         cluster.start(late);
-        await_ready(&mut cluster);
+        cluster.await_ready();
         assert_eq!(streams(&cluster, late), 3);
     }
 }
@@ -97,7 +90,7 @@ fn setting_makes_a_first_boot_wait_for_all_nodes() {
     cluster.run(10 * FIRST_BOOT);
     assert_eq!(cluster.primary(), None);
     cluster.start(2);
-    await_ready(&mut cluster);
+    cluster.await_ready();
 }
 
 #[test]
@@ -110,7 +103,7 @@ fn first_boot_beside_older_nodes_needs_no_election() {
         }
         (0..3).for_each(|node| cluster.start(node));
         create(&mut cluster, "s", 2);
-        await_ready(&mut cluster);
+        cluster.await_ready();
         assert_eq!(cluster.plane(own).view(), View(0), "node {own}");
     }
 }
@@ -129,7 +122,7 @@ fn wiped_primary_does_not_lead_again_beside_older_nodes_that_hold_one_login() {
     (1..3).for_each(|node| cluster.nodes[node].is_older = true);
     cluster.wipe(0);
     cluster.start(0);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert!(cluster.plane(0).view() > View(0));
     assert_eq!(cluster.plane(0).status().sessions, 1);
 }
@@ -145,7 +138,7 @@ fn every_disk_is_replaced_in_turn_and_nothing_is_lost() {
             cluster.wipe(node);
             cluster.start(node);
             assert!(cluster.plane(node).is_recovering());
-            await_ready(&mut cluster);
+            cluster.await_ready();
             assert_eq!(streams(&cluster, node), (node + 1) * each);
         }
     }
@@ -172,7 +165,7 @@ fn empty_node_and_stale_node_serve_nothing_until_the_holder_is_back() {
         cluster.restart(1);
     }
     cluster.start(0);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert!((0..3).all(|node| streams(&cluster, node) == 50));
 }
 
@@ -188,7 +181,7 @@ fn refilled_node_names_the_partitions_it_may_have_had_and_only_then_opens_them()
     cluster.nodes[2].topology.clear();
     cluster.start(2);
     assert!(!cluster.plane(2).is_topology_settled());
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert_eq!(cluster.nodes[2].topology, [TopologyChange::Replaced]);
     cluster.restart(2);
     let plane = cluster.plane(2);
@@ -213,7 +206,7 @@ fn marked_node_recovers_although_it_has_data() {
     cluster.run(5 * FIRST_BOOT);
     assert_eq!(cluster.plane(1).unready(), Some(Unready::AwaitingPeers));
     cluster.start(2);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert_eq!(cluster.nodes[1].disk.get(&mark), None);
 }
 
@@ -233,7 +226,7 @@ fn survivor_of_two_lost_disks_leads_only_when_it_is_told_to() {
     cluster.run(5 * FIRST_BOOT);
     assert_eq!(cluster.primary(), None);
     force_lead(&mut cluster, 2);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert!((0..3).all(|node| streams(&cluster, node) == 5));
     create(&mut cluster, "after", 1);
 }
@@ -253,7 +246,7 @@ fn forced_lead_is_refused_where_a_peer_knows_more_and_void_where_a_primary_is() 
     cluster.run(10 * FIRST_BOOT);
     assert_eq!(cluster.primary(), None);
     force_lead(&mut cluster, 3);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     assert!((0..5).all(|node| streams(&cluster, node) == 5));
     let view = cluster.plane(3).view();
     force_lead(&mut cluster, 4);
@@ -289,7 +282,7 @@ fn node_without_a_quorum_is_not_ready() {
         let mut cluster = formed(3);
         cluster.crash((survivor + 1) % 3);
         cluster.run(10 * HEARTBEAT);
-        await_ready(&mut cluster);
+        cluster.await_ready();
         cluster.crash((survivor + 2) % 3);
         cluster.run(HEARTBEAT + 1);
         assert!(
@@ -404,7 +397,7 @@ fn an_older_primary_is_not_asked_for_every_request() {
     cluster.nodes[0].is_older = true;
     (0..3).for_each(|node| cluster.start(node));
     create(&mut cluster, "s", 1);
-    await_ready(&mut cluster);
+    cluster.await_ready();
     cluster.run(HEARTBEAT);
     let queries = cluster.delivered[&Command::RequestStateTransfer];
     let round = ask(&mut cluster, 1);
@@ -417,7 +410,7 @@ fn patient(count: usize) -> Cluster {
     let mut cluster = down(count);
     cluster.heartbeat = Some(500);
     (0..count).for_each(|node| cluster.start(node));
-    await_ready(&mut cluster);
+    cluster.await_ready();
     create(&mut cluster, "s", 1);
     cluster.run(200);
     cluster

@@ -147,6 +147,7 @@ fn after_a_state_transfer() {
     let joiner = (primary + 1) % 3;
     cluster.wipe(joiner);
     cluster.start(joiner);
+    cluster.await_ready();
     cluster.await_convergence();
     let moved = cluster.delivered.get(&biplane_wire::Command::StateChunk);
     assert!(

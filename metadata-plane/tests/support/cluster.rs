@@ -88,11 +88,13 @@ impl Cluster {
 
     /// A cluster of fresh nodes with these limits.
     pub fn with_limits(count: usize, limits: Limits) -> Self {
-        let mut options = BootOptions::default();
-        options.trusts_empty_disk = true;
-        let mut cluster = Self::down(count, limits, options);
+        let mut cluster = Self::down(count, limits, BootOptions::default());
         for index in 0..count {
             cluster.start(index);
+        }
+        // A single node has no peers to ask whether the cluster is new.
+        if count > 1 {
+            cluster.await_ready();
         }
         cluster
     }
@@ -333,6 +335,14 @@ impl Cluster {
         };
         (0..self.nodes.len())
             .find(|index| !self.nodes[*index].is_cut_off && leads(&self.nodes[*index]))
+    }
+
+    /// Waits until all nodes that are up are ready.
+    pub fn await_ready(&mut self) {
+        self.run_until("all nodes that are up are ready", |cluster| {
+            let mut up = cluster.nodes.iter().filter_map(|node| node.plane.as_ref());
+            up.all(|plane| plane.unready().is_none())
+        });
     }
 
     /// Waits for a caught-up primary.
