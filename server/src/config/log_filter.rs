@@ -1,32 +1,8 @@
 //! The directives of `logging.level` and `RUST_LOG`, as operators write them.
 
-mod renamed;
-
 use tracing_subscriber::filter::LevelFilter;
 
-const CRATE: &str = "biplane_server::";
-
-/// The log target of a module that earlier releases had at the top of the crate. Operators have
-/// copied those names from log lines into their filters.
-fn current_target(target: &str) -> Option<String> {
-    let path = target.strip_prefix(CRATE)?;
-    let (module, below) = path.split_at(path.find([':', '[', '=']).unwrap_or(path.len()));
-    let parent = match module {
-        "connection" | "http" | "limits" | "node" | "observe" | "peer" | "threads" => "driver",
-        "diagnostics" | "encryption" | "passwords" => "driver::node",
-        "file_disk" => "driver::storage",
-        "markers" => return Some(format!("{CRATE}core::boot{below}")),
-        "redo_damage" => return Some(format!("{CRATE}core::boot::salvage{below}")),
-        "tls" => "driver::net",
-        "notify" => "driver::os",
-        "serve" => "tools",
-        "quic" => return Some(format!("{CRATE}driver::connection::quic{below}")),
-        _ => return None,
-    };
-    Some(format!("{CRATE}{parent}::{path}"))
-}
-
-/// `directives` with our names for levels, and the current names of modules.
+/// `directives` with our names for levels.
 pub(crate) fn normalized(directives: &str) -> String {
     let directive = |text: &str| {
         let (target, level) = text.split_at(text.rfind('=').map_or(0, |at| at + 1));
@@ -36,9 +12,7 @@ pub(crate) fn normalized(directives: &str) -> String {
             "err" | "fatal" | "critical" => "error",
             _ => level.trim(),
         };
-        let text = format!("{}{level}", target.trim());
-        let text = current_target(&text).unwrap_or(text);
-        renamed::current(&text).unwrap_or(text)
+        format!("{}{level}", target.trim())
     };
     directives
         .split(',')
@@ -78,21 +52,5 @@ mod tests {
             assert!(!names_no_level(level), "{level}");
         }
         assert!(names_no_level("verbose") && names_no_level("inof"));
-    }
-
-    #[test]
-    fn module_paths_of_earlier_releases_select_the_same_code() {
-        for (old, new) in [
-            ("peer::dialer=debug", "driver::peer::dialer=debug"),
-            ("file_disk", "driver::storage::file_disk"),
-            ("quic=off", "driver::connection::quic=off"),
-            ("core::monitor=warn", "core::monitor=warn"),
-            ("driver::http=warn", "driver::http=warn"),
-        ] {
-            assert_eq!(
-                normalized(&format!("info,{CRATE}{old}")),
-                format!("info,{CRATE}{new}")
-            );
-        }
     }
 }

@@ -102,22 +102,6 @@ pub enum BenchError {
     },
 }
 
-/// Runs what was asked for and prints what it found.
-///
-/// # Errors
-/// [`BenchError`] with a sentence for the user.
-pub fn run(command: BenchCommand) -> Result<(), BenchError> {
-    run_over(command, &Transport::default(), Output::default())
-}
-
-/// [`run`] for a command line that was read [`with_cert_file`]; `matches` are those of `bench`.
-///
-/// # Errors
-/// [`BenchError`] with a sentence for the user.
-pub fn run_with(command: BenchCommand, matches: &clap::ArgMatches) -> Result<(), BenchError> {
-    run_over(command, &Transport::of(matches)?, Output::of(matches))
-}
-
 /// Adds all that the exhaustive [`BenchCommand`] cannot declare to the command line of `bench`.
 pub fn complete(bench: clap::Command) -> clap::Command {
     let bench = transport::with_light(bench);
@@ -127,14 +111,18 @@ pub fn complete(bench: clap::Command) -> clap::Command {
         .mut_subcommand("scaling", with_json)
 }
 
-/// [`run`] for the `matches` of a [`complete`] command line.
+/// Runs the `matches` of a [`complete`] command line.
 ///
 /// # Errors
 /// [`BenchError`] with a sentence for the user.
 pub fn run_matches(matches: &clap::ArgMatches) -> Result<(), BenchError> {
     match matches.subcommand_matches(protocols::NAME) {
         Some(own) => protocols::run(&arguments(own)?, Output::of(matches)),
-        None => run_with(arguments(matches)?, matches),
+        None => run_over(
+            arguments(matches)?,
+            &Transport::of(matches)?,
+            Output::of(matches),
+        ),
     }
 }
 

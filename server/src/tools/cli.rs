@@ -1,13 +1,11 @@
 //! Command line: what an operator can ask the binary to do.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
 use crate::config::{ConfigDuration, HEARTBEAT_TIMEOUT_MIN};
-use crate::driver::net::hosts::parse_address;
 use crate::tools::bench::options::BenchCommand;
 use crate::tools::inspect::InspectArgs;
 
@@ -43,7 +41,7 @@ pub enum Command {
     /// Show the nodes of a cluster: roles, views, lag, links, disks. Exit code 0: all is well;
     /// 1: no answer or no login; 2: a node or link is down or slow, or a node is not ready; 3: no
     /// metadata primary
-    Status(StatusArgs),
+    Status,
 }
 
 /// Arguments of `biplane dev`.
@@ -103,41 +101,6 @@ pub struct ServeArgs {
     /// standard input closes; for supervisors
     #[arg(long, hide = true)]
     pub supervised: bool,
-}
-
-/// Arguments of `biplane status`.
-#[derive(Clone, Args)]
-pub struct StatusArgs {
-    /// HTTP address of any node
-    #[arg(long, default_value = "127.0.0.1:3000", value_parser = parse_address)]
-    pub address: SocketAddr,
-    /// User who may read servers
-    #[arg(long, env = "BIPLANE_USERNAME")]
-    pub username: Option<String>,
-    /// Its password; better in the environment than in the list of processes
-    #[arg(long, env = "BIPLANE_PASSWORD", hide_env_values = true)]
-    pub password: Option<String>,
-    /// A personal access token, in place of user and password
-    #[arg(long, env = "BIPLANE_TOKEN", hide_env_values = true)]
-    pub token: Option<String>,
-    /// Use TLS, and trust the CAs or node certificates in this PEM file
-    #[arg(long)]
-    pub cert_file: Option<PathBuf>,
-    /// Refresh every two seconds
-    #[arg(long)]
-    pub watch: bool,
-    /// Print one JSON object, or one a line with --watch
-    #[arg(long)]
-    pub json: bool,
-}
-
-impl std::fmt::Debug for StatusArgs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the credentials.
-        f.debug_struct("StatusArgs")
-            .field("address", &self.address)
-            .finish_non_exhaustive()
-    }
 }
 
 fn parse_heartbeat_timeout(text: &str) -> Result<Duration, String> {

@@ -52,11 +52,6 @@ pub fn run_matches(config: &ArgMatches) -> ExitCode {
     run_flags(&command, &flags.unwrap_or_default())
 }
 
-/// Runs the command. A file with problems, or one that cannot be read, ends with status 1.
-pub fn run(command: &ConfigCommand) -> ExitCode {
-    run_flags(command, &CheckFlags::default())
-}
-
 fn run_flags(command: &ConfigCommand, flags: &CheckFlags) -> ExitCode {
     let file = match command {
         ConfigCommand::Example => {

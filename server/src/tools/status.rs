@@ -8,7 +8,6 @@ pub(super) mod table;
 #[doc(hidden)]
 pub mod usage;
 
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,7 +16,6 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::driver::print;
-use crate::tools::cli::StatusArgs;
 use crate::tools::connect::{Access, Cluster, NOT_ASKED, Outcome};
 use crate::tools::{terminal, words};
 
@@ -33,41 +31,6 @@ const DEGRADED: u8 = 2;
 /// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
 
-/// Why the cluster could not be asked. Unused; kept so that the public API does not break.
-#[derive(Debug, thiserror::Error)]
-pub enum StatusError {
-    /// No credential was given.
-    #[error(
-        "credentials are missing: pass --token, or --username and --password (or BIPLANE_TOKEN, \
-         BIPLANE_USERNAME and BIPLANE_PASSWORD)"
-    )]
-    NoCredential,
-    /// The node does not answer.
-    #[error(
-        "{address} does not answer: is it the HTTP address of a node, and does the TLS setting \
-         match?"
-    )]
-    NoAnswer {
-        /// Its address.
-        address: SocketAddr,
-    },
-    /// The node refuses.
-    #[error("{address} answers {status}: {reason}")]
-    Refused {
-        /// Its address.
-        address: SocketAddr,
-        /// HTTP status.
-        status: u16,
-        /// What it says.
-        reason: String,
-    },
-    /// The certificate to trust cannot be used.
-    #[error(transparent)]
-    Tls(#[from] crate::driver::net::tls::TlsError),
-}
-
-// The flags that the binary parses. [`StatusArgs`] is public API, and cannot be changed to take
-// several addresses.
 #[derive(Args)]
 struct Flags {
     /// Refresh every two seconds
@@ -217,22 +180,6 @@ pub fn complete(declared: clap::Command) -> clap::Command {
 #[doc(hidden)]
 pub fn run_matches(matches: &ArgMatches) -> ExitCode {
     run_flags(&Flags::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))
-}
-
-/// Runs the command to its end.
-pub fn run(args: &StatusArgs) -> ExitCode {
-    run_flags(&Flags {
-        watch: args.watch,
-        json: args.json,
-        access: Access {
-            address: vec![args.address.into()],
-            profile: None,
-            username: args.username.clone(),
-            password: args.password.clone(),
-            token: args.token.clone(),
-            cert_file: args.cert_file.clone(),
-        },
-    })
 }
 
 fn run_flags(args: &Flags) -> ExitCode {

@@ -56,11 +56,6 @@ pub struct FileError {
     pub(crate) source: io::Error,
 }
 
-// `OpenFailure`, the public error of a node's start, contains this type and must keep implementing
-// these traits. They are sound, since an error never changes.
-impl std::panic::UnwindSafe for FileError {}
-impl std::panic::RefUnwindSafe for FileError {}
-
 impl From<DiskError> for FileError {
     fn from(DiskError { path, kind, .. }: DiskError) -> Self {
         let source = match kind {

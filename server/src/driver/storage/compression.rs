@@ -87,11 +87,6 @@ pub(crate) struct Layer {
     swaps: AtomicU64,
 }
 
-// The public `DataFolder` has a layer, and must keep these traits. They are sound, since a panic
-// releases its locks, and leaves nothing else half changed.
-impl std::panic::UnwindSafe for Layer {}
-impl std::panic::RefUnwindSafe for Layer {}
-
 impl Default for Layer {
     fn default() -> Self {
         Self {

@@ -6,7 +6,6 @@
 
 use std::io;
 use std::os::fd::AsRawFd;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -28,10 +27,6 @@ pub(super) struct Source<T: AsRawFd> {
     state: Directions,
     registration: Mutex<Option<(Arc<Reactor>, Token)>>,
 }
-
-// No lock is held during a call on the socket, so a panic there leaves the state consistent.
-impl<T: AsRawFd> UnwindSafe for Source<T> {}
-impl<T: AsRawFd> RefUnwindSafe for Source<T> {}
 
 impl<T: AsRawFd> Source<T> {
     /// `socket` must be non-blocking.

@@ -2,7 +2,6 @@
 //! that polls it, where it needs no timer descriptor. On a thread without a reactor it falls back
 //! to the runtime's timer.
 
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -17,11 +16,6 @@ pub(super) struct Timer {
     entry: Option<(Arc<Reactor>, usize, Waker)>,
     fallback: async_io::Timer,
 }
-
-// Each change of the reactor's timers is one insertion or removal, so a panic leaves them
-// consistent.
-impl UnwindSafe for Timer {}
-impl RefUnwindSafe for Timer {}
 
 impl Timer {
     pub(super) fn at(at: Instant) -> Self {

@@ -6,7 +6,6 @@
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
-use std::panic::RefUnwindSafe;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,9 +31,6 @@ pub(super) struct FileSystems {
     /// That of the file system with the segments.
     compression: Option<OwnCompression>,
 }
-
-// Its lock guards no data. The public `DataFolder` and `Settings` promise this trait.
-impl RefUnwindSafe for FileSystems {}
 
 impl FileSystems {
     pub(super) fn of(root: &Path) -> Self {
