@@ -12,7 +12,6 @@
 //! check` shows all of them. A node also refuses unsafe settings, which other commands can still
 //! read: see [`Config::check_security`].
 
-mod added;
 mod advertised;
 mod container;
 mod cpu_allocation;
@@ -35,7 +34,6 @@ pub(crate) mod refusal;
 mod relative_files;
 mod replica_address;
 mod resources;
-mod safety;
 mod schema;
 mod secrets;
 mod sections;
@@ -54,7 +52,6 @@ use biplane_wire::{ClusterId, ReplicaId};
 use toml::{Table, Value};
 use zeroize::{Zeroize as _, Zeroizing};
 
-pub(crate) use added::QuicCertificate;
 pub(crate) use advertised::{is_host_name, is_loopback};
 pub(crate) use cpu_allocation::CpuAllocation;
 pub use example::example;
@@ -64,12 +61,10 @@ pub(crate) use key_variables::KeyVariables;
 pub use problem::{Place, Problem};
 pub(crate) use relative_files::CONFIG_DIR;
 pub(crate) use resources::MEMORY_BUDGET_MIN;
-pub use resources::Resources;
-pub use safety::Safety;
 pub(crate) use secrets::{HIDDEN, without_credentials};
 pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
-    ListenerTls, Logging, Ports, RosterNode, WebSocket,
+    ListenerTls, Logging, Ports, Quic, QuicCertificate, RosterNode, Tcp, WebSocket,
 };
 pub(crate) use telemetry::Export;
 pub use validate::HEARTBEAT_TIMEOUT_MIN;
@@ -246,10 +241,10 @@ impl Config {
         }
         container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
-        let config = table.clone().try_into::<Self>();
         encryption::validate(&table, &mut problems);
-        forget(&mut table);
         encryption::forget_misplaced_keys(&mut table);
+        let config = table.clone().try_into::<Self>();
+        forget(&mut table);
         let config = match config {
             Ok(mut config) => {
                 config.effective = table;

@@ -111,7 +111,7 @@ fn the_compose_file_starts_three_nodes_that_fit_together() {
     let config = checked.config.expect("a configuration");
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
     config.check_security().expect("the waiver is passed on");
-    assert!(config.safety().first_boot_waits_for_all_nodes);
+    assert!(config.cluster.first_boot_waits_for_all_nodes);
     for node in 0..3 {
         let args = service(&compose, node);
         assert_eq!(args.replica_id.map(usize::from), Some(node));
@@ -183,7 +183,7 @@ fn the_unit_starts_the_node_it_is_named_after() {
     let (name, value) = variable.split_once('=').expect("name and value");
     let checked = Config::check("", &Variables::of([(name.to_owned(), value.to_owned())]));
     let config = checked.config.expect("a configuration");
-    assert!(config.safety().first_boot_waits_for_all_nodes);
+    assert!(config.cluster.first_boot_waits_for_all_nodes);
     // What the comment says to put into the file of variables is read from there.
     for name in [
         "IGGY_ROOT_USERNAME",

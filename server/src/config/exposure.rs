@@ -27,7 +27,7 @@ struct Exposure {
 
 /// Returns a refusal for each exposure, unless they are waived.
 pub(super) fn refusals(config: &Config) -> Vec<Refusal> {
-    if config.added().node.insecure_network {
+    if config.node.insecure_network {
         return Vec::new();
     }
     let exposures = listeners(config)
@@ -122,12 +122,12 @@ fn outgoing_links(config: &Config) -> impl Iterator<Item = Exposure> {
             "without TLS, any host on the way could supply its own keys and sign tokens",
         ));
     }
-    let telemetry = config.added().telemetry;
-    for (name, signal) in [("logs", telemetry.logs), ("traces", telemetry.traces)] {
-        if config.telemetry.enabled && signal.transport() == "http" {
+    let telemetry = &config.telemetry;
+    for (name, signal) in [("logs", &telemetry.logs), ("traces", &telemetry.traces)] {
+        if telemetry.enabled && signal.transport() == "http" {
             urls.push((
                 format!("telemetry.{name}.endpoint"),
-                signal.endpoint,
+                signal.endpoint.clone(),
                 "names of users and topics would go to another host in clear text",
             ));
         }

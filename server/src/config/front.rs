@@ -31,8 +31,8 @@ impl Front {
 impl Config {
     /// `None` when it is not set, or clustering is off.
     pub(crate) fn front(&self) -> Option<Front> {
-        let front = self.added().cluster.front;
-        let host = front.host.filter(|_| self.cluster.enabled)?;
+        let front = &self.cluster.front;
+        let host = front.host.as_ref().filter(|_| self.cluster.enabled)?;
         let ports = Ports {
             tcp: front.ports.tcp,
             websocket: front.ports.websocket,
@@ -40,7 +40,7 @@ impl Config {
             ..Ports::default()
         };
         Some(Front {
-            host: advertised::canonical(&host),
+            host: advertised::canonical(host),
             ports: served(self, ports),
         })
     }
@@ -52,19 +52,19 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
     if problems.has_below("cluster.front") {
         return;
     }
-    let front = config.added().cluster.front;
+    let front = &config.cluster.front;
     let ports = front.ports;
     let has_port = [ports.tcp, ports.websocket, ports.quic] != [0; 3];
-    let Some(host) = front.host else {
+    let Some(host) = &front.host else {
         return problems.check(!has_port, HOST, "is mandatory with cluster.front.ports");
     };
     problems.check(
-        advertised::is_valid(&host),
+        advertised::is_valid(host),
         HOST,
         "is neither an IP address nor a host name",
     );
     problems.check(
-        advertised::literal(&host).is_none_or(|ip| !ip.is_unspecified()),
+        advertised::literal(host).is_none_or(|ip| !ip.is_unspecified()),
         HOST,
         "must not be a wildcard address",
     );

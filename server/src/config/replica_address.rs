@@ -7,7 +7,7 @@ use super::problem::Problems;
 use super::{Config, ConfigError, Identity, RosterNode, listen_address};
 
 pub(super) fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
-    let bind_ip = config.added().cluster.replica_bind_ip;
+    let bind_ip = &config.cluster.replica_bind_ip;
     let ip = match bind_ip.as_ref().unwrap_or(&node.ip).parse() {
         Ok(ip) => ip,
         Err(_) => listen_address("tcp.address", &config.tcp.address)?.ip(),
@@ -37,7 +37,7 @@ impl Identity {
 }
 
 pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
-    if let Some(text) = config.added().cluster.replica_bind_ip {
+    if let Some(text) = &config.cluster.replica_bind_ip {
         let is_ip = text.parse::<IpAddr>().is_ok();
         problems.check(
             is_ip,

@@ -3,8 +3,16 @@
 //! These structs have no defaults: [`super::schema`] has the default and the meaning of every key,
 //! and a file is merged with the defaults before it is deserialized.
 
+mod listeners;
+
+use std::collections::BTreeSet;
+
+use biplane_metadata_plane::options::Durability;
 use serde::Deserialize;
 
+pub use self::listeners::{
+    Http, HttpCors, HttpJwt, HttpTls, ListenerTls, Quic, QuicCertificate, Tcp, WebSocket,
+};
 use super::refusal::Sources;
 use super::values::{ConfigDuration, ConfigSize, Secret};
 
@@ -103,6 +111,35 @@ pub struct Cluster {
     pub tls: ClusterTls,
     /// The roster.
     pub nodes: Vec<RosterNode>,
+    /// Empty nodes form a cluster only when all nodes are present.
+    pub first_boot_waits_for_all_nodes: bool,
+    /// IP address of the listener for replicas, in place of the one in the roster.
+    pub replica_bind_ip: Option<String>,
+    /// A load balancer in front of the nodes.
+    #[serde(default)]
+    pub front: ClusterFront,
+}
+
+/// `[cluster.front]`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct ClusterFront {
+    /// IP address or host name of the load balancer.
+    pub host: Option<String>,
+    /// Its ports.
+    pub ports: FrontPorts,
+}
+
+/// `[cluster.front.ports]`. A missing port reads 0 (transport not carried).
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+pub struct FrontPorts {
+    /// Port for TCP clients.
+    pub tcp: u16,
+    /// Port for WebSocket clients.
+    pub websocket: u16,
+    /// Port for QUIC clients.
+    pub quic: u16,
 }
 
 /// `[cluster.auth]`.
@@ -191,6 +228,16 @@ pub struct Ports {
 pub struct NodeSection {
     /// Address reported to clients when clustering is off.
     pub advertised_address: Option<String>,
+    /// Start although listeners or links beyond loopback are unprotected.
+    pub insecure_network: bool,
+    /// Memory that clients can take; `None` leaves it to the cgroup or the host.
+    pub memory_budget: Option<ConfigSize>,
+    /// Maximum number of client connections.
+    pub connections_max: usize,
+    /// A connection that has not logged in is closed after this long.
+    pub login_timeout: ConfigDuration,
+    /// Highest feature level that the cluster may reach.
+    pub feature_level_max: Option<u8>,
 }
 
 /// `[message_bus]`.
@@ -246,162 +293,27 @@ pub struct Partition {
     pub transfer_served_cache_bytes_max: ConfigSize,
     /// Maximum size of one artifact of a state transfer, such as a segment.
     pub transfer_artifact_bytes_max: ConfigSize,
+    /// Durability of new topics: `persisted` or `replicated`.
+    pub default_durability: String,
+    /// Longest time that a committed message stays in memory only.
+    pub flush_delay: ConfigDuration,
+    /// Longest time that a written message of a `replicated` topic stays unsynced.
+    pub sync_delay: ConfigDuration,
+    /// With less free space the node takes no messages; `None` derives it from the file system.
+    pub min_free_space: Option<ConfigSize>,
+    /// Bytes of segments that are verified in the background each second.
+    pub scrub_rate: ConfigSize,
+    /// Least time between the starts of two passes of that scrub.
+    pub scrub_interval: ConfigDuration,
+    /// Compress sealed segments in the background.
+    pub compress: bool,
 }
 
-/// `[tcp]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct Tcp {
-    /// Serve clients over TCP.
-    pub enabled: bool,
-    /// `IP:PORT`; with clustering the port comes from the roster.
-    pub address: String,
-    /// TLS on the same port, in place of plain TCP.
-    pub tls: ListenerTls,
-}
-
-/// `[tcp.tls]` and `[websocket.tls]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct ListenerTls {
-    /// Speak TLS with clients.
-    pub enabled: bool,
-    /// Generate a certificate at boot while `cert_file` does not exist.
-    pub self_signed: bool,
-    /// Path of the certificate chain, in PEM format.
-    pub cert_file: String,
-    /// Path of the private key, in PEM format.
-    pub key_file: String,
-}
-
-/// `[websocket]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct WebSocket {
-    /// Serve clients over WebSocket.
-    pub enabled: bool,
-    /// `IP:PORT`; with clustering the port comes from the roster.
-    pub address: String,
-    /// Bytes read at once.
-    pub read_buffer_size: Option<ConfigSize>,
-    /// Bytes gathered before a write.
-    pub write_buffer_size: Option<ConfigSize>,
-    /// Bytes that may wait to be written.
-    pub max_write_buffer_size: Option<ConfigSize>,
-    /// Largest message of a client.
-    pub max_message_size: Option<ConfigSize>,
-    /// Largest WebSocket frame of a client.
-    pub max_frame_size: Option<ConfigSize>,
-    /// Accept frames that are not masked.
-    pub accept_unmasked_frames: bool,
-    /// TLS on the same port, in place of plain WebSocket.
-    pub tls: ListenerTls,
-}
-
-/// `[quic]`, without its timers and its certificate.
-#[derive(Debug, Clone, Deserialize)]
-pub struct Quic {
-    /// Serve clients over QUIC.
-    pub enabled: bool,
-    /// The `IP:PORT` to listen on.
-    pub address: String,
-    /// Streams of a connection served at once.
-    pub max_concurrent_bidi_streams: u64,
-    /// First datagram size.
-    pub initial_mtu: ConfigSize,
-    /// Maximum bytes that are sent and not yet acknowledged.
-    pub send_window: ConfigSize,
-    /// Bytes of a connection that may arrive unread.
-    pub receive_window: ConfigSize,
-    /// Bytes of a stream that may arrive unread.
-    pub stream_receive_window: ConfigSize,
-}
-
-/// `[http]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct Http {
-    /// Serve the HTTP API.
-    pub enabled: bool,
-    /// The `IP:PORT` to listen on.
-    pub address: String,
-    /// Largest request body.
-    pub max_request_size: ConfigSize,
-    /// Serve the folder `http.web_ui_path` at `/ui`.
-    pub web_ui: bool,
-    /// TLS on the same port.
-    pub tls: HttpTls,
-    /// Cross-origin rules.
-    pub cors: HttpCors,
-    /// Metrics route.
-    pub metrics: HttpMetrics,
-    /// How access tokens are issued and verified.
-    pub jwt: HttpJwt,
-}
-
-/// `[http.tls]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct HttpTls {
-    /// Speak HTTPS.
-    pub enabled: bool,
-    /// Path of the certificate chain, in PEM format.
-    pub cert_file: String,
-    /// Path of the private key, in PEM format.
-    pub key_file: String,
-}
-
-/// `[http.cors]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct HttpCors {
-    /// Answer CORS preflight requests.
-    pub enabled: bool,
-    /// Methods that cross-origin requests may use.
-    pub allowed_methods: Vec<String>,
-    /// Origins that may send requests, besides those of the nodes.
-    pub allowed_origins: Vec<String>,
-    /// Headers that cross-origin requests may have.
-    pub allowed_headers: Vec<String>,
-    /// Response headers that scripts of other origins may read.
-    pub exposed_headers: Vec<String>,
-    /// Allow requests with credentials, such as cookies.
-    pub allow_credentials: bool,
-    /// Allow pages on public networks to call this server on a private one.
-    pub allow_private_network: bool,
-}
-
-/// `[http.metrics]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct HttpMetrics {
-    /// Serve metrics.
-    pub enabled: bool,
-    /// URL path of the metrics.
-    pub endpoint: String,
-}
-
-/// `[http.jwt]`.
-#[derive(Debug, Clone, Deserialize)]
-pub struct HttpJwt {
-    /// The signature algorithm.
-    pub algorithm: String,
-    /// `iss` of issued tokens.
-    pub issuer: String,
-    /// `aud` of issued tokens.
-    pub audience: String,
-    /// Accepted issuers.
-    pub valid_issuers: Vec<String>,
-    /// Accepted audiences.
-    pub valid_audiences: Vec<String>,
-    /// Tolerated difference of clocks.
-    pub clock_skew: ConfigDuration,
-    /// Delay before an issued token becomes valid.
-    pub not_before: ConfigDuration,
-    /// Lifetime of an issued token.
-    pub access_token_expiry: String,
-    /// The secret that signs tokens.
-    pub encoding_secret: Secret,
-    /// The secret that verifies tokens.
-    pub decoding_secret: Secret,
-    /// The secrets are base64 text.
-    pub use_base64_secret: bool,
-    /// Issuers whose tokens act as one of our users.
-    #[serde(default)]
-    pub trusted_issuers: Vec<toml::Value>,
+impl Partition {
+    /// The parsed `default_durability`. A value that was not validated counts as `persisted`.
+    pub(crate) fn durability_of_new_topics(&self) -> Durability {
+        Durability::from_name(&self.default_durability).unwrap_or(Durability::Persisted)
+    }
 }
 
 /// `[heartbeat]`.
@@ -471,6 +383,8 @@ pub struct Sharding {
     pub shutdown_join_timeout: ConfigDuration,
     /// Interval of the check for partitions that should be open.
     pub reconcile_periodic_interval: ConfigDuration,
+    /// Bind the thread of each shard to one CPU.
+    pub pin_cores: bool,
 }
 
 /// `[logging]`.
@@ -497,6 +411,21 @@ pub struct Logging {
 pub struct Telemetry {
     /// Export logs and traces.
     pub enabled: bool,
+    /// `service.name` of exported records.
+    pub service_name: String,
+    /// Where logs go.
+    pub logs: Signal,
+    /// Where traces go.
+    pub traces: Signal,
+}
+
+/// `[telemetry.logs]` and `[telemetry.traces]`.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Signal {
+    /// `http`, or `grpc`, which exports nothing.
+    pub transport: String,
+    /// URL of the collector.
+    pub endpoint: String,
 }
 
 /// `[encryption]`.
@@ -504,6 +433,9 @@ pub struct Telemetry {
 pub struct Encryption {
     /// Payloads and user headers are stored encrypted; see [`Config::for_node`] for the key.
     pub enabled: bool,
+    /// Fingerprints of keys that were used, and that the node may start without.
+    #[serde(default)]
+    pub retired_keys: BTreeSet<String>,
 }
 
 /// `[memory_pool]`: checked, without effect.

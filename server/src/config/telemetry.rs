@@ -1,7 +1,7 @@
 //! The keys of `[telemetry]`.
 
-use super::added::Signal;
 use super::problem::Problems;
+use super::sections::Signal;
 use super::{Config, Identity};
 
 /// What a node exports, and to where.
@@ -19,14 +19,14 @@ pub(crate) struct Export {
 impl Config {
     /// `None` while telemetry is off.
     pub(crate) fn export(&self, identity: &Identity) -> Option<Export> {
-        let added = self.added().telemetry;
-        let url = |signal: Signal| (signal.transport() == "http").then_some(signal.endpoint);
-        self.telemetry.enabled.then(|| Export {
-            service_name: added.service_name,
+        let telemetry = &self.telemetry;
+        let url = |signal: &Signal| (signal.transport() == "http").then(|| signal.endpoint.clone());
+        telemetry.enabled.then(|| Export {
+            service_name: telemetry.service_name.clone(),
             cluster: identity.cluster_name.clone(),
             node: identity.own().name.clone(),
-            logs: url(added.logs),
-            traces: url(added.traces),
+            logs: url(&telemetry.logs),
+            traces: url(&telemetry.traces),
         })
     }
 }
@@ -41,14 +41,14 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
     if !config.telemetry.enabled {
         return;
     }
-    let added = config.added().telemetry;
+    let telemetry = &config.telemetry;
     let blank = "must not be blank";
     problems.check(
-        !added.service_name.trim().is_empty(),
+        !telemetry.service_name.trim().is_empty(),
         "telemetry.service_name",
         blank,
     );
-    for (signal, keys) in [("logs", &added.logs), ("traces", &added.traces)] {
+    for (signal, keys) in [("logs", &telemetry.logs), ("traces", &telemetry.traces)] {
         let endpoint = &keys.endpoint;
         let key = |name: &str| format!("telemetry.{signal}.{name}");
         match keys.transport().as_str() {

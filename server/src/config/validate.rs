@@ -306,7 +306,7 @@ fn metadata(config: &Config, rules: &mut Rules<'_>) {
 fn partition(config: &Config, rules: &mut Rules<'_>) {
     let partition = &config.partition;
     let key = "partition.default_durability";
-    let is_known = Durability::from_name(&rules.value::<String>(key)).is_some();
+    let is_known = Durability::from_name(&partition.default_durability).is_some();
     rules.check(is_known, key, "must be \"persisted\" or \"replicated\"");
     rules.range("partition.prepare_queue_depth", 1, 127);
     rules.range("partition.dedup_clients_max", 1, 65_536);

@@ -30,15 +30,14 @@ pub(crate) struct WebSettings {
 
 impl Config {
     pub(crate) fn web_settings(&self) -> WebSettings {
-        let added = self.added().http;
-        let folder = added.web_ui_path;
+        let folder = &self.http.web_ui_path;
         let entries = self.http.jwt.trusted_issuers.iter().cloned();
         WebSettings {
             ui_folder: (self.http.web_ui && !folder.trim().is_empty()).then(|| folder.into()),
             // The schema has checked their form.
             issuers: entries.filter_map(|entry| entry.try_into().ok()).collect(),
-            jwks_refresh_interval: added.jwt.jwks_refresh_interval.0,
-            jwks_max_age: added.jwt.jwks_max_age.0,
+            jwks_refresh_interval: self.http.jwt.jwks_refresh_interval.0,
+            jwks_max_age: self.http.jwt.jwks_max_age.0,
         }
     }
 }

@@ -159,14 +159,13 @@ impl Setup {
         setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
         let options = &mut setup.partition_options;
-        let safety = config.safety();
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
         options.hold_ticks = FLUSH_DEFERRAL_TICKS;
         options.offset_lease = config.partition.offset_reservation_lease;
-        options.scrub_bytes_per_second = safety.scrub_rate.0;
-        options.scrub_interval_ticks = safety.scrub_interval.ticks().into();
+        options.scrub_bytes_per_second = config.partition.scrub_rate.0;
+        options.scrub_interval_ticks = config.partition.scrub_interval.ticks().into();
         setup
     }
 
@@ -184,15 +183,15 @@ impl Setup {
         let [seed, high, low, salt] = random;
         let incarnation = u128::from(high) << 64 | u128::from(low) | 1;
         let mut metadata_options = metadata::BootOptions::default();
-        metadata_options.first_boot_waits_for_all = config.safety().first_boot_waits_for_all_nodes;
+        metadata_options.first_boot_waits_for_all = config.cluster.first_boot_waits_for_all_nodes;
         metadata_options.replicated_by_default =
-            config.default_durability() == Durability::Replicated;
+            config.partition.durability_of_new_topics() == Durability::Replicated;
         let mut partition_options = partition::RecoveryOptions::default();
-        partition_options.sync_delay_ticks = config.safety().sync_delay.ticks().into();
+        partition_options.sync_delay_ticks = config.partition.sync_delay.ticks().into();
         partition_options.has_group_commit = true;
         partition_options.offset_lease = 0;
         partition_options.scrub_bytes_per_second = 0;
-        partition_options.compresses = config.added().partition.compress;
+        partition_options.compresses = config.partition.compress;
         let rebalance = config.consumer_group.rebalancing_timeout.0.as_micros();
         let commit_ticks = u64::from(config.cluster.commit_broadcast_interval.ticks());
         Self {
@@ -234,7 +233,6 @@ impl Setup {
 fn reported_keys(config: &Config) -> Settings {
     let metadata = &config.metadata;
     let partition = &config.partition;
-    let added = config.added();
     let limits = [
         (
             "message_bus.max_message_size",
@@ -249,9 +247,9 @@ fn reported_keys(config: &Config) -> Settings {
         limits: limits
             .map(|(key, value)| (key.to_owned(), value as u64))
             .into(),
-        level_max: added.node.feature_level_max.map(Level),
-        compresses: added.partition.compress,
-        persists: Some(config.default_durability() == Durability::Persisted),
+        level_max: config.node.feature_level_max.map(Level),
+        compresses: partition.compress,
+        persists: Some(config.partition.durability_of_new_topics() == Durability::Persisted),
         ..Settings::default()
     }
 }
@@ -336,7 +334,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             dedup_clients_max: section.dedup_clients_max,
             consumer_offsets_max: section.consumer_offsets_max,
             validate_checksum: section.validate_checksum,
-            flush_delay_ticks: config.safety().flush_delay.ticks().into(),
+            flush_delay_ticks: config.partition.flush_delay.ticks().into(),
             wal_bytes_max: section.wal_bytes_max.0,
             message_bytes_max: config.message_bus.max_message_size.as_usize(),
             transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,

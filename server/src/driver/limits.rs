@@ -102,7 +102,7 @@ pub(crate) struct RequestMemory {
 
 /// The budget in effect: `node.memory_budget`, else half of what the process may use.
 pub(crate) fn shares(config: &Config) -> Shares {
-    let configured = config.resources().memory_budget;
+    let configured = config.node.memory_budget;
     Shares::of(configured.map_or_else(host::default_budget, |size| size.as_usize()))
 }
 
@@ -127,12 +127,11 @@ impl Limits {
         descriptors: Plan,
         bell: &Arc<Bell>,
     ) -> Self {
-        let resources = config.resources();
         let by_memory = shares.connections / CONNECTION_BYTES;
         let clients_max = descriptors
             .clients
             .min(by_memory)
-            .min(resources.connections_max);
+            .min(config.node.connections_max);
         let http_max = descriptors.http.min(by_memory / 2);
         tracing::info!(
             memory_budget = shares.total,
@@ -152,7 +151,7 @@ impl Limits {
             requests: Share::new(shares.requests),
             oversize: Share::new(1),
             warned_bytes: AtomicUsize::new(shares.requests),
-            login_timeout: resources.login_timeout.0,
+            login_timeout: config.node.login_timeout.0,
             http_body_max: config.http.max_request_size.as_usize(),
             sessions_max: config.metadata.clients_table_max,
             nodes: if config.cluster.enabled {

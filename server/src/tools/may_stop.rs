@@ -219,11 +219,10 @@ impl Dialer {
     /// `None` without a cluster that serves HTTP.
     fn of(config: &Config, args: &MayStopArgs) -> Option<Self> {
         let tls = &config.http.tls;
-        let ca_file = config.added().http.tls.ca_file;
-        let named = if ca_file.is_empty() {
+        let named = if tls.ca_file.is_empty() {
             &tls.cert_file
         } else {
-            &ca_file
+            &tls.ca_file
         };
         (config.cluster.enabled && config.http.enabled).then(|| Self {
             nodes: config.cluster.nodes.clone(),

@@ -205,7 +205,7 @@ struct Node {
 impl Node {
     /// Whether `node.feature_level_max` lets the folder have this feature level.
     fn allows_level(&self, level: u8) -> bool {
-        let level_max = self.config.added().node.feature_level_max;
+        let level_max = self.config.node.feature_level_max;
         level_max.is_none_or(|level_max| level_max >= level)
     }
 }

@@ -124,7 +124,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         .fresh
         .then(|| folder.delete_data(ConfiguredFolders::of(&config)));
     let leftovers = deleted.transpose().map_err(BootError::Folder)?;
-    let min_free = config.safety().min_free_space.map(|size| size.0);
+    let min_free = config.partition.min_free_space.map(|size| size.0);
     let logs = LogFiles::of(&config.logging, folder.path()).map(|it| it.with_min_free(min_free));
     let level = &config.logging.level;
     let export = config.export(&identity);

@@ -293,3 +293,39 @@ fn the_env_file_lies_below_the_environment() {
         Err(ConfigError::DotEnv { .. })
     ));
 }
+
+#[test]
+fn the_keys_that_bound_a_loss_have_safe_defaults() {
+    let Config {
+        cluster, partition, ..
+    } = Config::parse("").unwrap();
+    assert!(cluster.first_boot_waits_for_all_nodes);
+    assert_eq!(partition.flush_delay, ConfigDuration::from_millis(200));
+    assert_eq!(partition.sync_delay, ConfigDuration::from_millis(5000));
+    assert_eq!(partition.min_free_space, None);
+    assert_eq!(partition.scrub_rate, ConfigSize(8 << 20));
+    assert_eq!(
+        partition.scrub_interval,
+        ConfigDuration::from_millis(86_400_000)
+    );
+}
+
+#[test]
+fn file_and_environment_set_the_keys_that_bound_a_loss() {
+    let text = "[partition]\nflush_delay = \"50ms\"\nsync_delay = \"1s\"\n";
+    let variables = [
+        ("IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES", "false"),
+        ("IGGY_PARTITION_MIN_FREE_SPACE", "0"),
+    ];
+    let variables = Variables::of(variables.map(|(name, value)| (name.into(), value.into())));
+    let checked = Config::check(text, &variables);
+    assert_eq!(checked.problems, []);
+    let Config {
+        cluster, partition, ..
+    } = checked.config.unwrap();
+    assert!(!cluster.first_boot_waits_for_all_nodes);
+    assert_eq!(partition.flush_delay, ConfigDuration::from_millis(50));
+    assert_eq!(partition.sync_delay, ConfigDuration::from_millis(1000));
+    assert_eq!(partition.min_free_space, Some(ConfigSize(0)));
+    assert!(Config::parse("[partition]\nsync_delay = 5\n").is_err());
+}

@@ -105,8 +105,7 @@ impl Settings {
         discovery.upper_bound(mtu.max(ETHERNET_V6));
         // quinn keeps a copy of what is in flight; with a window of zero no reply would leave.
         let send_window = config.quic.send_window.0.min(shares.replies as u64 / 16);
-        let added = config.added().quic;
-        let idle = timer(added.max_idle_timeout);
+        let idle = timer(config.quic.max_idle_timeout);
         let number = |bytes: usize| VarInt::try_from(bytes).unwrap_or(VarInt::MAX);
         let mut transport = TransportConfig::default();
         transport
@@ -119,10 +118,10 @@ impl Settings {
             .initial_mtu(mtu)
             .mtu_discovery_config(Some(discovery))
             .enable_segmentation_offload(mtu <= DATAGRAM_MAX / SEGMENTS)
-            .keep_alive_interval(timer(added.keep_alive_interval))
+            .keep_alive_interval(timer(config.quic.keep_alive_interval))
             .max_idle_timeout(idle.and_then(|idle| idle.try_into().ok()));
 
-        let crypto = tls::quic_server(&added.certificate)?;
+        let crypto = tls::quic_server(&config.quic.certificate)?;
         let mut server = ServerConfig::with_crypto(Arc::new(crypto));
         server
             .transport_config(Arc::new(transport))

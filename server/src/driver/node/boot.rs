@@ -241,14 +241,14 @@ impl Node {
             outdated: OutdatedClients::default(),
             accepted: AtomicU64::new(0),
         });
-        let min_free = config.safety().min_free_space;
+        let min_free = config.partition.min_free_space;
         let space = SpaceWatch::start(folder.path(), min_free.map(|size| size.0))?;
         let own = OwnReplica {
             id: identity.replica,
             is_alone: identity.replica_count() == 1,
         };
         let disk = FileDisk::start(&folder, own, space.guard(), &memory, &disk_post)?;
-        let compresses = config.added().partition.compress;
+        let compresses = config.partition.compress;
         let compressor = Compressor::start(&folder, &disk, space.jobs(), compresses)?;
         listener.limits.lend_descriptors(&disk.open_files());
         let shown = Shown {
@@ -336,7 +336,7 @@ impl Node {
             events: self.listener.events.clone(),
             limits: Arc::clone(&self.listener.limits),
             message_size_max: message_size_max(config),
-            default_durability: config.default_durability(),
+            default_durability: config.partition.durability_of_new_topics(),
             client_port: crate::driver::http::ClientPort::of(config),
             client_table_max: config.metadata.clients_table_max,
             tls: web.tls,

@@ -158,7 +158,7 @@ impl AcceptedKeys {
         }
         let keys = configured_keys(variables).ok_or_else(|| refused("key", "is missing"))?;
         let held = fingerprints(&keys);
-        let retired = config.added().encryption.retired_keys;
+        let retired = &config.encryption.retired_keys;
         let is_given = |key: &String| held.contains(key) || retired.contains(key);
         if let Some(lacking) = used.required().find(|key| !is_given(key)) {
             let reason = format!("lacks a key that has been used, with the fingerprint {lacking}");
@@ -206,7 +206,7 @@ impl AcceptedKeys {
         };
         let other_keys = OtherKeys {
             previous: fingerprints(&keys[1..]),
-            retired,
+            retired: retired.clone(),
             found,
         };
         Ok(Some(Self {

@@ -117,7 +117,7 @@ impl CpuPlan {
     pub(crate) fn of(config: &Config, replica: u8) -> Self {
         let allocation = CpuAllocation::parse(&config.sharding.cpu_allocation);
         let allocation = allocation.unwrap_or(CpuAllocation::Auto);
-        let pins = config.added().sharding.pin_cores;
+        let pins = config.sharding.pin_cores;
         Self::on(
             &AvailableCpus::of_process(),
             &allocation,

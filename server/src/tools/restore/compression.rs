@@ -45,7 +45,7 @@ impl Compression {
     /// caller must commit the record before it compresses a segment.
     pub(super) fn open(node: &Node, record: &mut Record) -> Result<Self, RestoreError> {
         check_level(node, record)?;
-        let is_wanted = node.config.added().partition.compress;
+        let is_wanted = node.config.partition.compress;
         if !(is_wanted && node.allows_level(levels::COMPRESSION)) {
             if is_wanted {
                 words::complain(format_args!(

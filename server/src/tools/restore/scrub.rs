@@ -31,10 +31,9 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn new(config: &Config) -> Self {
-        let safety = config.safety();
         Self {
-            rate: safety.scrub_rate.0,
-            interval: safety.scrub_interval.0,
+            rate: config.partition.scrub_rate.0,
+            interval: config.partition.scrub_interval.0,
             position: (0, 0),
             length: Duration::ZERO,
             due_at: Instant::now(),

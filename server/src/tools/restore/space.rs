@@ -45,11 +45,11 @@ impl Budget {
     }
 
     fn new(node: &Node, limit: Limit) -> Self {
-        let min_free = node.config.safety().min_free_space.map(|size| size.0);
+        let min_free = node.config.partition.min_free_space.map(|size| size.0);
         Self {
             root: node.data.clone(),
             min_free,
-            compresses: node.config.added().partition.compress,
+            compresses: node.config.partition.compress,
             limit: if min_free == Some(0) {
                 Limit::None
             } else {

@@ -27,7 +27,6 @@ impl Findings {
     /// Reads the files of every listener that is on.
     pub(crate) fn of(config: &Config) -> Self {
         let mut findings = Self::default();
-        let added = config.added();
         for (keys, is_on, tls) in [
             (TCP_KEYS, config.tcp.enabled, &config.tcp.tls),
             (
@@ -49,13 +48,13 @@ impl Findings {
                 findings.pair(keys, &tls.cert_file, &tls.key_file, None);
             }
         }
-        let quic = &added.quic.certificate;
+        let quic = &config.quic.certificate;
         if config.quic.enabled && !quic.self_signed {
             findings.pair(quic_server::KEYS, &quic.cert_file, &quic.key_file, None);
         }
         let web = &config.http.tls;
         if config.http.enabled && web.enabled {
-            let bundle = findings.bundle(http::CA_KEY, &added.http.tls.ca_file);
+            let bundle = findings.bundle(http::CA_KEY, &config.http.tls.ca_file);
             findings.pair(http::KEYS, &web.cert_file, &web.key_file, bundle.as_ref());
         }
         let cluster = &config.cluster.tls;

@@ -28,9 +28,9 @@ impl HttpTlsFiles {
     /// # Errors
     /// [`TlsError`] that names the key of the configuration.
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
-        let (section, ca_file) = (&config.http.tls, config.added().http.tls.ca_file);
+        let (section, ca_file) = (&config.http.tls, &config.http.tls.ca_file);
         let bundle = (!ca_file.is_empty())
-            .then(|| Bundle::watch(CA_KEY, &ca_file))
+            .then(|| Bundle::watch(CA_KEY, ca_file))
             .transpose()?;
         let source = Source {
             authorities: bundle.clone(),

@@ -38,7 +38,7 @@ impl VisibleKeys {
     /// Whether a start has the key with this fingerprint, or may do without it.
     pub(crate) fn covers(&self, fingerprint: &str) -> bool {
         let keys = configured_keys(&self.variables).unwrap_or_default();
-        let retired = self.config.added().encryption.retired_keys;
+        let retired = &self.config.encryption.retired_keys;
         self.config.encryption.enabled
             && (fingerprints(&keys).contains(fingerprint) || retired.contains(fingerprint))
     }
