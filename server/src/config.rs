@@ -43,6 +43,7 @@ mod typing;
 mod validate;
 mod values;
 mod variables;
+mod warning;
 mod web;
 
 use std::net::{IpAddr, SocketAddr};
@@ -71,6 +72,7 @@ pub use validate::HEARTBEAT_TIMEOUT_MIN;
 pub use values::{ConfigDuration, ConfigSize, Secret};
 pub(crate) use values::{Expiry, parse_expiry};
 pub use variables::{Variables, is_configuration};
+pub use warning::{Warning, WarningKind};
 pub(crate) use web::{TrustedIssuer, WebSettings};
 
 use problem::Problems;
@@ -164,10 +166,10 @@ impl Config {
             return Self::load(&path, variables);
         }
         let mut config = Self::check("", variables).into_config(None)?;
-        config.warnings.push(format!(
+        config.warnings.push(Warning::general(format!(
             "there is no configuration file {}; every key has its default",
             variables::CONFIG_DEFAULT
-        ));
+        )));
         Ok(config)
     }
 
@@ -218,8 +220,9 @@ impl Config {
     /// Like [`Self::check`], for the text of `file`.
     pub(crate) fn check_file(file: Option<&Path>, text: &str, variables: &Variables) -> Checked {
         let mut problems = Problems::default();
-        let mut warnings = variables.warnings();
-        warnings.extend(secrets::invisible(variables.of_iggy()));
+        let mut of_variables = variables.warnings();
+        of_variables.extend(secrets::invisible(variables.of_iggy()));
+        let mut warnings = Vec::from_iter(of_variables.into_iter().map(Warning::general));
         let mut table = layers::read(text, &mut problems);
         if !problems.found.is_empty() {
             return Checked {

@@ -18,6 +18,7 @@ use super::schema::{self, Kind};
 use super::secrets;
 use super::typing::typed;
 use super::variables::{Variables, is_exempt};
+use super::warning::Warning;
 
 /// Highest index of an entry, and of an entry within an entry.
 const INDEX_MAX: [usize; 2] = [255, 15];
@@ -50,7 +51,7 @@ pub(super) fn overlay(
     table: &mut Table,
     variables: &Variables,
     problems: &mut Problems,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Warning>,
 ) {
     let mut unknown = Vec::new();
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
@@ -85,7 +86,7 @@ pub(super) fn overlay(
         match effect {
             SettingEffect::Harmless(reason) => match intended {
                 Some(key) => add_near_miss(&name, key, problems),
-                None => warnings.push(format!("{name} has no effect: {reason}")),
+                None => warnings.push(Warning::general(format!("{name} has no effect: {reason}"))),
             },
             SettingEffect::Demand(rule) => {
                 let place = Place::Variable(name.clone());

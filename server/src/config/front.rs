@@ -5,6 +5,7 @@
 use biplane_wire::response::TransportKind;
 
 use super::problem::Problems;
+use super::warning::Warning;
 use super::{Config, Ports, advertised, served};
 
 /// The address in front of the cluster.
@@ -46,7 +47,7 @@ impl Config {
     }
 }
 
-pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
+pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     const HOST: &str = "cluster.front.host";
     // A key that cannot be read looks like a missing one.
     if problems.has_below("cluster.front") {
@@ -79,7 +80,9 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
         "must differ from cluster.front.ports.tcp",
     );
     if !config.cluster.enabled {
-        warnings.push("[cluster.front] has no effect while clustering is off".to_owned());
+        warnings.push(Warning::general(
+            "[cluster.front] has no effect while clustering is off",
+        ));
     }
 }
 
@@ -113,7 +116,11 @@ mod tests {
 
         let single = Config::check("", &variables).config.unwrap();
         assert!(single.front().is_none());
-        assert!(single.warnings[0].contains("[cluster.front] has no effect"));
+        assert!(
+            single.warnings[0]
+                .message
+                .contains("[cluster.front] has no effect")
+        );
     }
 
     #[test]

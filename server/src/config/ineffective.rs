@@ -7,10 +7,9 @@ use toml::{Table, Value};
 
 use super::foreign::variable_of;
 use super::problem::Problems;
+use super::warning::{Warning, WarningKind};
 use super::{Config, layers};
 
-/// Begins each such warning.
-const PREFIX: &str = "a security setting has no effect: ";
 /// Apache Iggy's own configuration names these files while TLS is off.
 const SAMPLE_FILES: [&str; 2] = ["iggy_cert.pem", "iggy_key.pem"];
 
@@ -77,7 +76,7 @@ pub(super) fn caution(key: &str) -> &'static str {
 
 /// Reports each switch that is off although its settings are given. `table` has the file and the
 /// variables, and no defaults yet.
-pub(super) fn check_switches(table: &Table, problems: &mut Problems, warnings: &mut Vec<String>) {
+pub(super) fn check_switches(table: &Table, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     for switch in &SWITCHES {
         let Some(setting) = switch.unused_setting(table) else {
             continue;
@@ -86,9 +85,10 @@ pub(super) fn check_switches(table: &Table, problems: &mut Problems, warnings: &
         let flag = format!("{}.{}", switch.table, switch.flag);
         let (needed, off, consequence) = (switch.needed, !switch.needed, switch.consequence);
         if layers::get(table, &flag).is_some() {
-            warnings.push(format!(
-                "{PREFIX}{setting} is set, but {flag} is not {needed}: {consequence}"
-            ));
+            warnings.push(Warning::security(format!(
+                "a security setting has no effect: {setting} is set, but {flag} is not {needed}: \
+                 {consequence}"
+            )));
             continue;
         }
         let rule = format!(
@@ -133,7 +133,10 @@ impl Switch {
 impl Config {
     /// The warnings about security settings without effect, which `biplane status` repeats.
     pub(crate) fn security_warnings(&self) -> Vec<String> {
-        let warnings = self.warnings.iter().filter(|it| it.starts_with(PREFIX));
-        warnings.cloned().collect()
+        let warnings = self
+            .warnings
+            .iter()
+            .filter(|it| it.kind == WarningKind::Security);
+        warnings.map(|it| it.message.clone()).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Config, ConfigError, Identity, listen_address};
+use super::{Config, ConfigError, Identity, Warning, listen_address};
 
 impl Identity {
     /// Where this node listens for clients over QUIC; `None` when QUIC is off, or the node's roster
@@ -20,7 +20,7 @@ impl Identity {
 
 /// Returns warnings about missing QUIC ports. QUIC is on by default, so a roster without them is
 /// not refused.
-pub(super) fn missing_ports(config: &Config) -> Vec<String> {
+pub(super) fn missing_ports(config: &Config) -> Vec<Warning> {
     let is_wanted = config.cluster.enabled && config.quic.enabled;
     let nodes = config.cluster.nodes.iter().enumerate();
     let missing = nodes.filter(|(_, node)| is_wanted && node.ports.quic == 0);
@@ -30,7 +30,7 @@ pub(super) fn missing_ports(config: &Config) -> Vec<String> {
              serves no QUIC, and clients are told port 0"
         )
     };
-    missing.map(warning).collect()
+    missing.map(warning).map(Warning::general).collect()
 }
 
 #[cfg(test)]
@@ -46,7 +46,11 @@ mod tests {
             quic = 5 } }]\n";
         let mut config = Config::parse(text).unwrap();
         assert_eq!(config.warnings.len(), 1, "{:?}", config.warnings);
-        assert!(config.warnings[0].contains("cluster.nodes[0].ports.quic"));
+        assert!(
+            config.warnings[0]
+                .message
+                .contains("cluster.nodes[0].ports.quic")
+        );
         let port = |config: &Config, id| {
             let identity = Identity::new(config, Some(id)).unwrap();
             let address = identity.quic_listen_address(config).unwrap();

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::problem::Problems;
+use super::warning::Warning;
 use super::{Config, ConfigError, Identity, RosterNode, listen_address};
 
 pub(super) fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
@@ -36,7 +37,7 @@ impl Identity {
     }
 }
 
-pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
+pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     if let Some(text) = &config.cluster.replica_bind_ip {
         let is_ip = text.parse::<IpAddr>().is_ok();
         problems.check(
@@ -52,11 +53,10 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
         is_name && is_local && !node.ip.eq_ignore_ascii_case("localhost")
     };
     if config.cluster.enabled && config.cluster.nodes.iter().any(is_hidden) {
-        warnings.push(
+        warnings.push(Warning::general(
             "a node whose roster ip is a host name listens for replicas on the IP of tcp.address, \
-             which other hosts cannot reach: set tcp.address or cluster.replica_bind_ip"
-                .to_owned(),
-        );
+             which other hosts cannot reach: set tcp.address or cluster.replica_bind_ip",
+        ));
     }
 }
 

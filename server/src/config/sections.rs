@@ -15,6 +15,7 @@ pub use self::listeners::{
 };
 use super::refusal::Sources;
 use super::values::{ConfigDuration, ConfigSize, Secret};
+use super::warning::Warning;
 
 /// The whole file.
 #[derive(Debug, Clone, Deserialize)]
@@ -64,7 +65,7 @@ pub struct Config {
     pub effective: toml::Table,
     /// Warnings for the operator, which do not prevent a boot.
     #[serde(skip)]
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
     #[serde(skip)]
     pub(super) sources: Sources,
 }

@@ -10,12 +10,10 @@ use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
 use super::secrets;
 use super::values::{ConfigDuration, ConfigSize, parse_expiry};
-
-/// Warnings about unknown keys, in the tables that allow them.
-pub(super) type Warnings = Vec<String>;
+use super::warning::Warning;
 
 /// Checks `table` and takes out what cannot be read.
-pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut Warnings) {
+pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     let mut checker = Checker {
         classifier: SettingClassifier::of(table),
         problems,
@@ -27,7 +25,7 @@ pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut W
 struct Checker<'a> {
     classifier: SettingClassifier,
     problems: &'a mut Problems,
-    warnings: &'a mut Warnings,
+    warnings: &'a mut Vec<Warning>,
 }
 
 impl Checker<'_> {
@@ -60,8 +58,9 @@ impl Checker<'_> {
             if let Some(table) = gone {
                 self.table(path, table);
             }
-            self.warnings
-                .push(format!("[{path}] has no effect in this server"));
+            self.warnings.push(Warning::general(format!(
+                "[{path}] has no effect in this server"
+            )));
             return false;
         }
         if let Some(key) = schema::find(&shape) {
@@ -96,7 +95,7 @@ impl Checker<'_> {
         match (effect, first_near_miss(path, value)) {
             (Some(SettingEffect::Harmless(reason)), _) => {
                 let warning = format!("{path} has no effect: {reason}");
-                self.warnings.push(warning);
+                self.warnings.push(Warning::general(warning));
             }
             (Some(SettingEffect::Demand(rule)), _) if is_closed => self.problems.add(path, rule),
             (_, Some((_, key))) if is_closed => self.problems.add(path, no_such_key(key)),
@@ -107,7 +106,7 @@ impl Checker<'_> {
             }
             (_, None) => {
                 let warning = format!("{path} is not a key of this server and has no effect");
-                self.warnings.push(warning);
+                self.warnings.push(Warning::general(warning));
             }
         }
     }
@@ -122,7 +121,8 @@ impl Checker<'_> {
             self.problems
                 .add_near_miss(path, key.path, &format!("{rule}."));
         } else {
-            self.warnings.push(format!("{path} has no effect: {rule}"));
+            self.warnings
+                .push(Warning::general(format!("{path} has no effect: {rule}")));
         }
     }
 
@@ -131,7 +131,7 @@ impl Checker<'_> {
     fn leaf(&mut self, path: &str, key: &Key, value: &mut Value) -> bool {
         if !key.kind.is_secret() && secrets::replace_private_key(value) {
             let warning = format!("{path} holds a private key; set it to the path of a file");
-            self.warnings.push(warning);
+            self.warnings.push(Warning::general(warning));
         }
         let is_hidden = secrets::may_hold_secret(key.path);
         if !is_hidden {

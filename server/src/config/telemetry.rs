@@ -2,6 +2,7 @@
 
 use super::problem::Problems;
 use super::sections::Signal;
+use super::warning::Warning;
 use super::{Config, Identity};
 
 /// What a node exports, and to where.
@@ -37,7 +38,7 @@ impl Signal {
     }
 }
 
-pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
+pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     if !config.telemetry.enabled {
         return;
     }
@@ -55,13 +56,13 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
             "http" => problems.check_url(&key("endpoint"), endpoint),
             "grpc" => {
                 problems.check(!endpoint.trim().is_empty(), &key("endpoint"), blank);
-                warnings.push(format!(
+                warnings.push(Warning::general(format!(
                     "{signal} are not exported: OTLP over gRPC is not supported; set {} = \"http\" \
                      and {} to the collector's OTLP/HTTP URL (usually port 4318, path \
                      /v1/{signal})",
                     key("transport"),
                     key("endpoint"),
-                ));
+                )));
             }
             _ => problems.add(&key("transport"), "must be http or grpc"),
         }
@@ -85,7 +86,7 @@ mod tests {
         assert_eq!(export.logs.as_deref(), Some("https://c/v1/logs"));
         assert_eq!(export.traces, None);
         let advice = "telemetry.traces.transport = \"http\"";
-        assert!(config.warnings.iter().any(|it| it.contains(advice)));
+        assert!(config.warnings.iter().any(|it| it.message.contains(advice)));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::problem::Problems;
 use super::schema::{self, Effect};
 use super::sections::{Cluster, Config};
 use super::values::{ConfigDuration, ConfigSize};
+use super::warning::Warning;
 use super::{advertised, layers};
 
 const MIB: u64 = 1 << 20;
@@ -48,15 +49,15 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
 }
 
 /// Returns warnings about keys that are set and have no effect.
-pub(super) fn without_effect(effective: &Table) -> Vec<String> {
+pub(super) fn without_effect(effective: &Table) -> Vec<Warning> {
     let defaults = layers::defaults();
     let mut warnings = Vec::new();
     for key in schema::keys().filter(|key| key.effect == Effect::Ignored) {
         if layers::get(effective, key.path) != layers::get(&defaults, key.path) {
-            warnings.push(format!(
+            warnings.push(Warning::general(format!(
                 "{} has no effect: it tunes a part that this server does not have",
                 key.path
-            ));
+            )));
         }
     }
     warnings

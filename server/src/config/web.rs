@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::Config;
 use super::problem::Problems;
+use super::warning::Warning;
 
 /// An entry of `[[http.jwt.trusted_issuers]]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -42,7 +43,7 @@ impl Config {
     }
 }
 
-pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<String>) {
+pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut Vec<Warning>) {
     let settings = config.web_settings();
     problems.check(
         settings.jwks_refresh_interval >= Duration::from_secs(1),
@@ -69,18 +70,17 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
             .iter()
             .any(|it| it.issuer == entry.issuer && it.audience == entry.audience);
         if is_repeated {
-            warnings.push(format!(
+            warnings.push(Warning::general(format!(
                 "http.jwt.trusted_issuers[{index}] has no effect: an earlier entry has the same \
                  issuer and audience"
-            ));
+            )));
         }
     }
     if config.http.enabled && config.http.web_ui && settings.ui_folder.is_none() {
-        warnings.push(
+        warnings.push(Warning::general(
             "http.web_ui is on, but /ui serves nothing: set http.web_ui_path to a folder with the \
-             built web UI. The cluster page is at /"
-                .to_owned(),
-        );
+             built web UI. The cluster page is at /",
+        ));
     }
 }
 

@@ -96,7 +96,8 @@ impl Report {
         let files = checked.config.as_ref().map(Findings::of);
         let files = files.unwrap_or_default();
         let mut warnings = Vec::from_iter(files.warnings.iter().map(TlsError::to_string));
-        warnings.extend(checked.config.into_iter().flat_map(|it| it.warnings));
+        let of_settings = checked.config.into_iter().flat_map(|it| it.warnings);
+        warnings.extend(of_settings.map(|it| it.message));
         Ok(Self {
             file: file.to_owned(),
             problems,

@@ -140,7 +140,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     log_data_folder(folder.path());
     config.record_data_folder(folder.path());
     for warning in &config.warnings {
-        warn!("{warning}");
+        warn!("{}", warning.message);
     }
     if variables.display_config() {
         let text = config.effective_text();

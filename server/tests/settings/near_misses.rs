@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::{Command, Output};
 
-use biplane_server::config::{Config, Variables, example};
+use biplane_server::config::{Config, Variables, WarningKind, example};
 use serde_json::{Value, json};
 
 use super::{check, cluster};
@@ -185,7 +185,8 @@ fn alarms_of(config: Config) -> Vec<String> {
     let warnings = config.warnings.into_iter();
     Vec::from_iter(
         warnings
-            .filter(|it| it.contains(INEFFECTIVE))
+            .filter(|it| it.kind == WarningKind::Security)
+            .map(|it| it.message)
             .chain(refusal),
     )
 }

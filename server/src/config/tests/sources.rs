@@ -219,7 +219,8 @@ fn unknown_keys() {
     }
     let checked = checked("[heartbeat]\nfuture = 1\n[recovery]\nx = 1\n", &[]);
     assert_eq!(checked.problems, []);
-    let warnings = checked.config.unwrap().warnings.join("\n");
+    let warnings = checked.config.unwrap().warnings.into_iter();
+    let warnings = Vec::from_iter(warnings.map(|it| it.message)).join("\n");
     assert!(warnings.contains("heartbeat.future"), "{warnings}");
     assert!(warnings.contains("[recovery]"), "{warnings}");
 }
@@ -231,7 +232,11 @@ fn keys_without_effect_are_named_when_they_are_said() {
     let loud = format!("{quiet}[memory_pool]\nenabled = false\n[sharding]\npin_cores = true\n");
     let warnings = Config::parse(&loud).unwrap().warnings;
     assert_eq!(warnings.len(), 1, "the other has its default: {warnings:?}");
-    assert!(warnings[0].starts_with("memory_pool.enabled has no effect"));
+    assert!(
+        warnings[0]
+            .message
+            .starts_with("memory_pool.enabled has no effect")
+    );
     assert!(Config::parse("").unwrap().warnings.is_empty());
 }
 
