@@ -401,8 +401,9 @@ impl Node {
                 status: health.status.to_owned(),
                 view: health.view,
                 ready: health.is_ready(),
+                reasons: health.readiness.as_ref().clone(),
             };
-            report.print_with(&health.readiness);
+            report.print();
         }
         self.questions.status.set_readiness(health.readiness);
     }

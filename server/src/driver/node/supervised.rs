@@ -20,8 +20,7 @@ pub enum Report {
         /// Replica address; empty without clustering.
         replica: String,
     },
-    /// Role, view or status of the metadata group changed, or the node's readiness. The line also
-    /// has `reasons`, as `/health/ready` lists them.
+    /// Role, view or status of the metadata group changed, or the node's readiness.
     Role {
         /// Replica id.
         node: u8,
@@ -33,6 +32,10 @@ pub enum Report {
         view: u32,
         /// True while `/health/ready` answers 200; it can go back to false.
         ready: bool,
+        /// Why the node is not ready, as `/health/ready` lists it. [`Report::parse`] leaves the
+        /// default here, because `biplane dev` shows no reasons.
+        #[serde(skip_deserializing)]
+        reasons: Readiness,
     },
     /// The node stops because it cannot go on.
     Failed {
@@ -47,36 +50,15 @@ impl Report {
     /// Writes the line to standard output. A supervisor that went away is not an error here: the
     /// node notices it by its closed standard input.
     pub fn print(&self) {
-        print_line(self);
-    }
-
-    /// The same, with the reasons for which the node is not ready.
-    pub(crate) fn print_with(&self, reasons: &Readiness) {
-        print_line(&WithReasons {
-            report: self,
-            reasons,
-        });
+        if let Ok(line) = serde_json::to_string(self) {
+            crate::driver::observe::write_report(&format!("{line}\n"));
+        }
     }
 
     /// Reads one line; `None` when it is not a report.
     pub fn parse(line: &str) -> Option<Self> {
         serde_json::from_str(line).ok()
     }
-}
-
-/// [`Report`] is public and exhaustive, so a later field is added beside it.
-#[derive(Serialize)]
-struct WithReasons<'a> {
-    #[serde(flatten)]
-    report: &'a Report,
-    reasons: &'a Readiness,
-}
-
-fn print_line(value: &impl Serialize) {
-    let Ok(line) = serde_json::to_string(value) else {
-        return;
-    };
-    crate::driver::observe::write_report(&format!("{line}\n"));
 }
 
 #[cfg(test)]
@@ -91,12 +73,9 @@ mod tests {
             status: "normal".to_owned(),
             view: 7,
             ready: true,
+            reasons: Readiness::default(),
         };
-        let with_reasons = WithReasons {
-            report: &report,
-            reasons: &Readiness::default(),
-        };
-        let line = serde_json::to_string(&with_reasons).unwrap();
+        let line = serde_json::to_string(&report).unwrap();
         assert!(line.contains(r#""code":"starting""#), "{line}");
         assert_eq!(Report::parse(&line), Some(report));
         assert_eq!(Report::parse("2026-01-01 INFO something"), None);

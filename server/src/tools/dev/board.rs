@@ -64,6 +64,7 @@ impl Board {
                 status,
                 view,
                 ready,
+                ..
             } => {
                 let Some(row) = self.rows.get_mut(usize::from(node)) else {
                     return lines;
@@ -170,6 +171,7 @@ mod tests {
             status: "normal".to_owned(),
             view,
             ready: true,
+            reasons: Default::default(),
         }
     }
 
@@ -218,6 +220,7 @@ mod tests {
             status: "normal".to_owned(),
             view: 1,
             ready: false,
+            reasons: Default::default(),
         };
         assert!(board.report(unready()).is_empty());
         assert_eq!(board.report(role(1, "primary", 1)).len(), 1);
