@@ -45,26 +45,22 @@
 mod accessors;
 mod agreement;
 pub(crate) mod audit;
-#[doc(hidden)]
 pub mod boot;
 mod budget;
 mod checked_json;
 mod clients;
 pub(crate) mod cluster_identity;
 pub(crate) mod copy_records;
-#[doc(hidden)]
 pub mod disk;
 mod disk_space;
 pub(crate) mod export;
 pub(crate) mod fair_share;
-#[doc(hidden)]
 pub mod file_kinds;
 pub(crate) mod freeze;
 mod invariants;
 mod io;
 mod level;
 pub(crate) mod monitor;
-#[doc(hidden)]
 pub mod network;
 mod open;
 mod orphan_offsets;

@@ -24,7 +24,6 @@ impl Core {
     }
 
     /// Whether a stop ended with acknowledged data that is not durable.
-    #[doc(hidden)]
     pub fn has_unsaved(&self) -> bool {
         self.stop.has_unsaved()
     }
@@ -69,7 +68,6 @@ impl Core {
     }
 
     /// Returns the core's part of `biplane status --json`, or `None` while a shard is lent.
-    #[doc(hidden)]
     pub fn status_json(&self) -> Option<String> {
         serde_json::to_string(&self.report(self.planes()?)).ok()
     }

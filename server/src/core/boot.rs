@@ -49,7 +49,6 @@ impl Core {
     ///
     /// # Errors
     /// The files cannot be trusted, or the disk fails.
-    #[doc(hidden)]
     pub fn boot(
         mut setup: Setup,
         folder: &mut dyn Folder,

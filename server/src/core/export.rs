@@ -25,7 +25,6 @@ pub(crate) const SURVEY_PARTITIONS_MAX: usize = 256;
 
 impl Export {
     /// Builds a query, as the root user, for the state of the first partitions in `metadata`.
-    #[doc(hidden)]
     pub fn survey(metadata: &MetadataPlane) -> Self {
         let groups = metadata.state().topology().take(SURVEY_PARTITIONS_MAX);
         let partitions = groups.filter_map(|it| incarnation_of(metadata, it.group));
@@ -40,7 +39,6 @@ impl Export {
     }
 
     /// Builds a query, as the root user, that reads a partition from its primary in `view`.
-    #[doc(hidden)]
     pub fn read(metadata: &MetadataPlane, group: GroupId, view: View, from: u64) -> Option<Self> {
         Some(Self {
             account: Account::ROOT,
@@ -56,7 +54,6 @@ impl Export {
 
 impl Exported {
     /// Returns the batches of a read, concatenated.
-    #[doc(hidden)]
     pub fn batches(&self) -> Option<Vec<u8>> {
         match &self.0 {
             Ok(Reply::Batches(parts)) => Some(concat_parts(parts)),

@@ -22,7 +22,6 @@ impl Core {
     /// # Panics
     ///
     /// On the first invariant that does not hold.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         let Self {
             metadata,
@@ -57,7 +56,6 @@ impl Core {
 
     /// Names something that the node keeps for clients. A healthy node has nothing left soon after
     /// its last connection has closed.
-    #[doc(hidden)]
     pub fn leftover(&self) -> Option<&'static str> {
         self.sessions
             .find_leak()

@@ -85,7 +85,6 @@ pub enum Input {
     Steer(Steering),
     /// The traffic and the queueing delays of the link to this peer. The driver sends it before
     /// each tick.
-    #[doc(hidden)]
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
@@ -97,11 +96,9 @@ pub enum Input {
         room: u64,
     },
     /// The totals of what the disk has synced so far. The driver sends them before each tick.
-    #[doc(hidden)]
     Syncs(super::disk::SyncTotals),
     /// Another program has deleted or replaced a file with acknowledged data, as this sentence
     /// says. The driver repeats it before each tick.
-    #[doc(hidden)]
     FileLost(String),
 }
 
@@ -141,12 +138,10 @@ pub enum ClientInput {
     Oversized(Typed<RequestHeader>),
     /// The next requests come from this address, with this credential. The HTTP listener serves all
     /// HTTP clients that share a credential on one connection.
-    #[doc(hidden)]
     Caller(SocketAddr, Bearer),
 }
 
 /// What the core must know of a credential that the HTTP listener has checked.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bearer {
     /// The access token that it is, or was made from.
@@ -210,7 +205,6 @@ pub enum Output {
     /// The [`Scheduler`](super::network::Scheduler) of every link, which has its send queues, must
     /// drop the queued frames of the deleted partitions that `Ended` names. A driver that keeps the
     /// order of all [`Output::SendPartition`] has nothing to do.
-    #[doc(hidden)]
     Withdraw(Ended),
 }
 

@@ -33,7 +33,6 @@ pub enum OpenFailure {
     Redo(#[from] ReplayError),
     /// One of the small files that control the node's start, such as the record of a clean stop or
     /// an operator's command, cannot be used.
-    #[doc(hidden)]
     #[error(transparent)]
     File(#[from] boot::FileError),
 }

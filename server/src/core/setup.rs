@@ -59,7 +59,6 @@ pub struct Setup {
     /// The amount of work, in bytes of batches, at which a shard is lent to another thread.
     pub shard_job_bytes_min: usize,
     /// The initial tick count. It lets a simulated node begin where a real one is after years.
-    #[doc(hidden)]
     pub first_tick: u64,
     /// The memory budget, if [`Setup::limit_memory`] has set one.
     pub(super) memory: Option<super::Shares>,
@@ -105,7 +104,6 @@ pub struct Policy {
 }
 
 /// What a node learns from its machine, and not from its configuration.
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct Host {
     /// The memory budget.
@@ -144,7 +142,6 @@ impl Host {
 impl Setup {
     /// Builds the full setup of a server. [`Core::boot`](super::Core::boot) adds what the small
     /// files in its data folder record, such as a clean stop.
-    #[doc(hidden)]
     pub fn of_node(
         config: &Config,
         identity: Identity,

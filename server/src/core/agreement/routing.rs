@@ -526,19 +526,16 @@ impl Core {
     }
 
     /// Returns the id of the freeze that this node knows to be complete.
-    #[doc(hidden)]
     pub fn completed_freeze(&self) -> Option<String> {
         self.agreement.freezing.completed_id()
     }
 
     /// Whether this node can take over any group.
-    #[doc(hidden)]
     pub fn is_fit(&self) -> bool {
         self.agreement.condition.is_fit
     }
 
     /// Whether enough peers have reported their clocks to overrule this node's clock.
-    #[doc(hidden)]
     pub fn has_heard_clocks(&self) -> bool {
         self.agreement.clock.majority().can_outvote()
     }

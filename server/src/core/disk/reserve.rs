@@ -20,7 +20,6 @@ pub fn holds_messages(path: &DiskPath) -> bool {
 
 /// Returns the bytes of a released `reserve` that must stay free when a request makes this file
 /// grow. `is_replaced` says that the request rewrites the whole file.
-#[doc(hidden)]
 #[must_use]
 pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
     let name = path.as_str();

@@ -30,7 +30,6 @@ const SHARED_STOP_GAIN: u64 = 2;
 const SAMPLES: usize = 3;
 
 /// Running totals of the syncs that have succeeded or failed since the node started.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SyncTotals {
