@@ -68,10 +68,11 @@ pub use sections::{
     ListenerTls, Logging, Ports, Quic, QuicCertificate, RosterNode, Tcp, WebSocket,
 };
 pub(crate) use telemetry::Export;
-pub use validate::HEARTBEAT_TIMEOUT_MIN;
+pub(crate) use validate::HEARTBEAT_TIMEOUT_MIN;
 pub use values::{ConfigDuration, ConfigSize, Secret};
 pub(crate) use values::{Expiry, parse_expiry};
-pub use variables::{Variables, is_configuration};
+pub use variables::Variables;
+pub(crate) use variables::is_configuration;
 pub use warning::{Warning, WarningKind};
 pub(crate) use web::{TrustedIssuer, WebSettings};
 
@@ -333,7 +334,7 @@ impl Checked {
 ///
 /// # Errors
 /// [`ConfigError::Unreadable`].
-pub fn read_file(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+pub(crate) fn read_file(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
     let read = std::fs::read_to_string(path).map(Zeroizing::new);
     read.map_err(|source| ConfigError::Unreadable {
         path: path.to_owned(),

@@ -32,7 +32,7 @@ pub(crate) mod http;
 pub(crate) mod limits;
 pub(crate) mod net;
 pub mod node;
-pub mod observe;
+pub(crate) mod observe;
 pub(crate) mod os;
 pub(crate) mod peer;
 pub(crate) mod queries;

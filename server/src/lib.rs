@@ -17,7 +17,7 @@
 //! | [`config`] | the configuration file and the environment as typed settings, and their rules |
 //! | [`core`] | the node without IO |
 //! | `driver` | sockets, files, clocks and threads around the core; its loop is [`node`] |
-//! | `tools` | the subcommands of `biplane`, `serve` included |
+//! | `tools` | the subcommands of `biplane`, `serve` included; only with the feature `binary` |
 //!
 //! The core decides on sessions, permissions, routing, readiness and the stop, and the simulator
 //! runs it too. The driver decides which connections and requests it admits. Its HTTP interface
@@ -28,24 +28,24 @@
 //! sending a frame to a peer never blocks; memory for a connection is reserved before it is
 //! allocated.
 
+// The commands are the only callers of parts of the other modules. The default build has them, and
+// finds what is really unused.
+#![cfg_attr(
+    not(feature = "binary"),
+    allow(dead_code, unused_imports, unused_macros)
+)]
+
 pub mod config;
 pub mod core;
 #[macro_use]
 mod driver;
+#[cfg(feature = "binary")]
 mod tools;
 
-pub use driver::net::tls;
-pub use driver::node::supervised;
-pub use driver::os::{runtime, signals};
-#[doc(hidden)]
-pub use driver::print::exit_code;
-pub use driver::{node, observe};
-pub use tools::{
-    backup, bench, cli, config_command, dev, evict, inspect, recover, restore, serve, status,
-    verify,
-};
-#[doc(hidden)]
-pub use tools::{commands, config_path, deadline, freeze, help, init, may_stop, steer};
+pub use driver::node;
+pub use driver::os::runtime;
+#[cfg(feature = "binary")]
+pub use tools::main;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -9,9 +9,9 @@ mod systemd;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use biplane_server::cli::{Cli, Command, ServeArgs};
 use biplane_server::config::{Config, Identity, Variables};
-use clap::Parser as _;
+
+use crate::support::server::program;
 
 fn deploy(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -43,12 +43,28 @@ fn list(text: &str, start: &str) -> Vec<String> {
     serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
+/// The flags of `serve` that the files of a deployment set.
+struct ServeArgs {
+    replica_id: Option<u8>,
+    config: Option<PathBuf>,
+    data: Option<PathBuf>,
+}
+
+/// Checks that the binary takes `words` for a command line of `serve`, and returns its flags.
 fn served(words: &[String]) -> ServeArgs {
-    let cli = Cli::try_parse_from(words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-    match cli.command {
-        Some(Command::Serve(args)) => args,
-        None => cli.serve,
-        other => panic!("{words:?} is {other:?}"),
+    let flags = match &words[1..] {
+        [first, rest @ ..] if first == "serve" => rest,
+        all => all,
+    };
+    // The binary refuses a wrong word before it comes to `--help`, which keeps it from serving.
+    let output = program().arg("serve").args(flags).arg("--help").output();
+    let output = output.expect("the binary runs");
+    assert!(output.status.success(), "{words:?}: {output:?}");
+    let value = |flag: &str| Some(&flags.windows(2).find(|pair| pair[0] == flag)?[1]);
+    ServeArgs {
+        replica_id: value("--replica-id").map(|id| id.parse().expect("a number")),
+        config: value("--config").map(PathBuf::from),
+        data: value("--data").map(PathBuf::from),
     }
 }
 

@@ -203,7 +203,7 @@ fn cluster(cluster: &Cluster, rules: &mut Rules<'_>) {
 }
 
 /// Shortest `cluster.heartbeat_timeout` (chapter 09).
-pub const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+pub(crate) const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn timers(cluster: &Cluster, rules: &mut Rules<'_>) {
     let heartbeat = cluster.heartbeat_timeout.0;

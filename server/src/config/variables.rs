@@ -215,7 +215,7 @@ pub(super) fn is_exempt(name: &str) -> bool {
 }
 
 /// True for the name of a variable that a configuration is read from.
-pub fn is_configuration(name: &OsStr) -> bool {
+pub(crate) fn is_configuration(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| {
         name.starts_with("IGGY_") && (!is_exempt(name) || name == CONFIG_PATH || name == ENV_PATH)
     })

@@ -7,5 +7,5 @@ pub(crate) mod refusals;
 pub(crate) mod stream;
 #[cfg(test)]
 pub(crate) mod test_ports;
-pub mod tls;
+pub(crate) mod tls;
 pub(crate) mod vectored;

@@ -25,7 +25,7 @@ pub(crate) mod passwords;
 mod questions;
 mod read_turns;
 pub(crate) mod root;
-pub mod supervised;
+pub(crate) mod supervised;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ use crate::driver::storage::file_disk::compressor::Compressor;
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::threads::{Balancer, cpus};
 
-pub use crate::core::SERVER_VERSION;
+pub use crate::driver::net::tls::TlsError;
 pub use crate::driver::storage::file_disk::{DataFolder, FolderError};
 pub use boot::{Settings, StopHandle};
 pub use boot_error::BootError;

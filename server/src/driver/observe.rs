@@ -23,7 +23,7 @@ use tracing_subscriber::{EnvFilter, reload};
 use crate::config::{Config, Export, Variables, log_filter};
 use crate::core::traces;
 use crate::driver::os::reload::Reloaded;
-pub use files::LogFiles;
+pub(crate) use files::LogFiles;
 use files::LogSpace;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
@@ -68,7 +68,7 @@ fn queues() -> impl Iterator<Item = &'static LineQueue> {
 
 /// Waits until the queued lines are written, except to an output that does not take them. Call it
 /// before the process ends.
-pub fn flush() {
+pub(crate) fn flush() {
     telemetry::flush();
     queues().for_each(|queue| _ = queue.drain(FLUSH_LIMIT));
 }
@@ -119,7 +119,7 @@ fn flush_at_panics() {
 
 /// Why nothing can be logged.
 #[derive(Debug, thiserror::Error)]
-pub enum LoggingError {
+pub(crate) enum LoggingError {
     /// The level does not parse.
     #[error("{place} \"{level}\": {error}")]
     Level {
@@ -137,23 +137,8 @@ pub enum LoggingError {
 
 /// Installs the subscriber. A level that does not parse is an error of the configuration.
 ///
-/// An event waits until its line is written, unless the output is not read, so the program may end
-/// at any time.
-///
-/// # Errors
-/// [`LoggingError`].
-pub fn install(
-    level: &str,
-    rust_log: Option<&str>,
-    files: Option<LogFiles>,
-) -> Result<(), LoggingError> {
-    install_queued(level, rust_log, files, None)?;
-    queues().for_each(LineQueue::wait_for_lines);
-    Ok(())
-}
-
-/// As [`install`], but no event waits. The program calls [`flush`] before it ends.
-pub(crate) fn install_queued(
+/// No event waits until its line is written, so the program calls [`flush`] before it ends.
+pub(crate) fn install(
     level: &str,
     rust_log: Option<&str>,
     files: Option<LogFiles>,

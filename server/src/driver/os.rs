@@ -7,5 +7,5 @@ pub(crate) mod platform;
 pub(crate) mod recycler;
 pub(crate) mod reload;
 pub mod runtime;
-pub mod signals;
+pub(crate) mod signals;
 pub(crate) mod traffic;

@@ -69,7 +69,7 @@ pub(crate) fn has_failed() -> bool {
 }
 
 /// The exit code of a command that has returned `code`: 1 if its output was lost.
-pub fn exit_code(code: ExitCode) -> ExitCode {
+pub(crate) fn exit_code(code: ExitCode) -> ExitCode {
     if has_failed() {
         ExitCode::FAILURE
     } else {

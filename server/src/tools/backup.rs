@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use biplane_metadata_plane::state::MetadataState;
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 
 use self::client::Client;
 use self::freeze_watch::FreezeWatch;
@@ -44,11 +44,9 @@ use super::words;
 use crate::core::export::Incarnation;
 use crate::driver::net::tls::TlsError;
 
-/// Name of the subcommand.
-pub const NAME: &str = "backup";
-
 #[derive(Args)]
-struct BackupArgs {
+#[command(mut_arg("username", |it| it.help("User who may manage servers, users and streams")))]
+pub(super) struct BackupArgs {
     /// Directory or s3://BUCKET/PREFIX of the backup: a new or empty one, or that of an earlier run
     #[arg(value_name = "DIR")]
     directory: PathBuf,
@@ -138,21 +136,8 @@ enum BackupError {
     Stopped,
 }
 
-/// The subcommand, to be added to [`crate::tools::cli::Cli`].
-pub fn command() -> clap::Command {
-    let command = BackupArgs::augment_args(clap::Command::new(NAME));
-    let help = "User who may manage servers, users and streams";
-    command.mut_arg("username", |it| it.help(help)).about(
-        "Copy a running cluster into a directory or an S3 bucket; a later run copies only what is \
-         new, and deletes the generations beyond --keep. Exit code 0: the backup is complete; 1: \
-         it is not, and an earlier one is intact",
-    )
-}
-
-/// Runs the subcommand that [`command`] parsed.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = BackupArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(back_up(&args))
+pub(super) fn run(args: &BackupArgs) -> ExitCode {
+    words::exit_code(back_up(args))
 }
 
 fn back_up(args: &BackupArgs) -> Result<(), BackupError> {

@@ -10,7 +10,7 @@ mod connection;
 mod light;
 mod load;
 mod multiplexer;
-pub mod options;
+pub(super) mod options;
 mod output;
 mod page;
 mod probe;
@@ -19,7 +19,7 @@ mod record;
 mod results;
 mod scaling;
 mod table;
-pub mod topology;
+pub(super) mod topology;
 mod topology_args;
 mod transport;
 mod usage;
@@ -33,18 +33,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::FromArgMatches;
-
 use crate::driver::limits::descriptors;
 use connection::Connection;
 use light::LightLoad;
 use load::Plan;
-use options::{BenchCommand, Load, LoadArgs, Workload};
-use output::{Output, with_json};
+use options::{BenchCommand, Load, LoadArgs, LoadCommand, Workload};
+use output::Output;
 use probe::Probes;
 use record::Figures;
 use results::Report;
-pub use transport::with_cert_file;
 use transport::{Client, Transport};
 use usage::{Sample, Usage};
 
@@ -56,7 +53,7 @@ const SAMPLE_COUNT: u32 = 20;
 
 /// Why a load could not run to its end.
 #[derive(Debug, thiserror::Error)]
-pub enum BenchError {
+pub(super) enum BenchError {
     /// Options that contradict each other or the protocol.
     #[error("{0}")]
     Options(String),
@@ -102,50 +99,35 @@ pub enum BenchError {
     },
 }
 
-/// Adds all that the exhaustive [`BenchCommand`] cannot declare to the command line of `bench`.
-pub fn complete(bench: clap::Command) -> clap::Command {
-    let bench = transport::with_light(bench);
-    transport::with_protocol(with_cert_file(bench))
-        .subcommand(with_json(protocols::command()))
-        .mut_subcommand("topology", with_json)
-        .mut_subcommand("scaling", with_json)
-}
-
-/// Runs the `matches` of a [`complete`] command line.
-///
-/// # Errors
-/// [`BenchError`] with a sentence for the user.
-pub fn run_matches(matches: &clap::ArgMatches) -> Result<(), BenchError> {
-    match matches.subcommand_matches(protocols::NAME) {
-        Some(own) => protocols::run(&arguments(own)?, Output::of(matches)),
-        None => run_over(
-            arguments(matches)?,
-            &Transport::of(matches)?,
-            Output::of(matches),
-        ),
+/// Runs what was asked for and prints what it found.
+pub(super) fn run(command: BenchCommand) -> Result<(), BenchError> {
+    match command {
+        BenchCommand::Produce {
+            load,
+            light,
+            transport,
+        } => {
+            let client = if light {
+                Client::Light
+            } else {
+                Client::Threads
+            };
+            run_load(Workload::Produce, LoadCommand { load, transport }, client)
+        }
+        BenchCommand::Consume(it) => run_load(Workload::Consume, it, Client::Threads),
+        BenchCommand::ProduceConsume(it) => run_load(Workload::ProduceConsume, it, Client::Threads),
+        BenchCommand::Latency(it) => run_load(Workload::Latency, it, Client::Threads),
+        BenchCommand::Table(args) => table::run(&args),
+        BenchCommand::Topology(it) => it.output().figures(&topology::run(&it.args, it.output())?),
+        BenchCommand::Scaling(it) => scaling::run(&it.args, it.output()),
+        BenchCommand::Protocols(it) => protocols::run(&it.args, it.output()),
     }
 }
 
-fn arguments<T: FromArgMatches>(matches: &clap::ArgMatches) -> Result<T, BenchError> {
-    T::from_arg_matches(matches).map_err(|error| BenchError::Options(error.to_string()))
-}
-
-/// `output` is for the subcommands that have no `--json` among their own arguments.
-fn run_over(
-    command: BenchCommand,
-    transport: &Transport,
-    output: Output<'_>,
-) -> Result<(), BenchError> {
-    let (workload, args) = match command {
-        BenchCommand::Produce(args) => (Workload::Produce, args),
-        BenchCommand::Consume(args) => (Workload::Consume, args),
-        BenchCommand::ProduceConsume(args) => (Workload::ProduceConsume, args),
-        BenchCommand::Latency(args) => (Workload::Latency, args),
-        BenchCommand::Table(args) => return table::run(&args),
-        BenchCommand::Topology(args) => return output.figures(&topology::run(&args, output)?),
-        BenchCommand::Scaling(args) => return scaling::run(&args, output),
-    };
-    let report = measure(Load { workload, args }, transport)?;
+fn run_load(workload: Workload, command: LoadCommand, client: Client) -> Result<(), BenchError> {
+    let transport = Transport::of(&command.transport, client)?;
+    let args = command.load;
+    let report = measure(Load { workload, args }, &transport)?;
     let args = &report.load.args;
     let output = Output::new(args.json.as_deref());
     output.text(&report.text());

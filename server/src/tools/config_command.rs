@@ -3,20 +3,29 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::config::{Config, ConfigError, Place, Problem, Variables, example, read_file};
 use crate::driver::net::tls::{Findings, TlsError};
-use crate::tools::cli::ConfigCommand;
+use crate::tools::config_path::{self, PathArgs};
 use crate::tools::terminal::Format;
 use crate::tools::words::counted;
 
-const CHECK: &str = "check";
+#[derive(Subcommand)]
+pub(super) enum ConfigCommand {
+    /// Explain every problem of a file, with environment overrides applied
+    Check(CheckArgs),
+    /// Print a file with every key, its default and what it is for
+    Example,
+    /// Print the data folder that `serve` takes without --data
+    Path(PathArgs),
+}
 
-// [`ConfigCommand::Check`] is released, and has a field for only the file.
 #[derive(Args)]
-struct CheckFlags {
+pub(super) struct CheckArgs {
+    /// The file
+    file: PathBuf,
     /// Exit with 1 after a warning too
     #[arg(long)]
     strict: bool,
@@ -24,51 +33,28 @@ struct CheckFlags {
     format: Format,
 }
 
-impl Default for CheckFlags {
-    fn default() -> Self {
-        Self {
-            strict: false,
-            format: Format { json: false },
+pub(super) fn run(command: &ConfigCommand) -> ExitCode {
+    match command {
+        ConfigCommand::Check(args) => check(args),
+        ConfigCommand::Example => {
+            print!("{}", example());
+            ExitCode::SUCCESS
         }
+        ConfigCommand::Path(args) => config_path::run(args),
     }
 }
 
-/// Adds the flags that [`ConfigCommand`] lacks to `biplane config`.
-#[doc(hidden)]
-pub fn complete(config: Command) -> Command {
-    config.mut_subcommand(CHECK, |check| {
-        let about = check.get_about().cloned().unwrap_or_default();
-        CheckFlags::augment_args(check).about(about)
-    })
-}
-
-/// Runs a [`complete`] command line.
-#[doc(hidden)]
-pub fn run_matches(config: &ArgMatches) -> ExitCode {
-    let command = ConfigCommand::from_arg_matches(config).unwrap_or_else(|error| error.exit());
-    let flags = config.subcommand_matches(CHECK);
-    let flags = flags.map(CheckFlags::from_arg_matches).transpose();
-    let flags = flags.unwrap_or_else(|error| error.exit());
-    run_flags(&command, &flags.unwrap_or_default())
-}
-
-fn run_flags(command: &ConfigCommand, flags: &CheckFlags) -> ExitCode {
-    let file = match command {
-        ConfigCommand::Example => {
-            print!("{}", example());
-            return ExitCode::SUCCESS;
-        }
-        ConfigCommand::Check { file } => file,
-    };
-    let report = match Report::of(file) {
+/// A file with problems, or one that cannot be read, ends with status 1.
+fn check(args: &CheckArgs) -> ExitCode {
+    let report = match Report::of(&args.file) {
         Ok(report) => report,
         Err(error) => {
             eprintln!("biplane: {error}");
             return ExitCode::FAILURE;
         }
     };
-    let passes = report.problem_count() == 0 && (report.warnings.is_empty() || !flags.strict);
-    flags.format.show(&report.json(passes), report.lines());
+    let passes = report.problem_count() == 0 && (report.warnings.is_empty() || !args.strict);
+    args.format.show(&report.json(passes), report.lines());
     if passes {
         ExitCode::SUCCESS
     } else {

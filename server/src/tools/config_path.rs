@@ -3,17 +3,15 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap::Args;
 use serde_json::json;
 
 use super::terminal::{self, Format};
 use crate::config::{Config, ConfigError, Variables};
 use crate::driver::node::advice;
 
-const NAME: &str = "path";
-
 #[derive(Args)]
-struct PathArgs {
+pub(super) struct PathArgs {
     /// The configuration file, as for `serve`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -25,16 +23,8 @@ struct PathArgs {
     format: Format,
 }
 
-/// Adds the subcommand to `biplane config`.
-pub fn complete(config: Command) -> Command {
-    let path = PathArgs::augment_args(Command::new(NAME));
-    config.subcommand(path.about("Print the data folder that `serve` takes without --data"))
-}
-
-/// Runs the subcommand of `biplane config`, if it is this one.
-pub fn run(config: &ArgMatches) -> Option<ExitCode> {
-    let args = PathArgs::from_arg_matches(config.subcommand_matches(NAME)?);
-    Some(match show(&args.unwrap_or_else(|error| error.exit())) {
+pub(super) fn run(args: &PathArgs) -> ExitCode {
+    match show(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!(
@@ -43,7 +33,7 @@ pub fn run(config: &ArgMatches) -> Option<ExitCode> {
             );
             ExitCode::FAILURE
         }
-    })
+    }
 }
 
 fn show(args: &PathArgs) -> Result<(), ConfigError> {

@@ -46,7 +46,7 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Adds the flag to each subcommand that connects and has no `--timeout` of its own.
-pub fn offer(command: Command) -> Command {
+pub(super) fn offer(command: Command) -> Command {
     let command = command.mut_subcommands(offer);
     let has = |flag| {
         command
@@ -66,7 +66,7 @@ pub fn offer(command: Command) -> Command {
 }
 
 /// Ends the process at the deadline, if the subcommand was given one.
-pub fn enforce(matches: &ArgMatches) {
+pub(super) fn enforce(matches: &ArgMatches) {
     let nested = std::iter::successors(Some(matches), |it| Some(it.subcommand()?.1));
     if let Some(matches) = nested.last()
         && let Ok(Some(&timeout)) = matches.try_get_one::<Duration>(ID)

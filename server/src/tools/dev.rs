@@ -6,6 +6,7 @@
 
 mod board;
 mod layout;
+pub(super) mod options;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -17,14 +18,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use board::Board;
-pub use layout::LayoutError;
+pub(super) use layout::LayoutError;
 use layout::{CLIENT, HTTP, Layout, QUIC, REPLICA};
 
 use crate::config::is_configuration;
 use crate::driver::node::supervised::Report;
 use crate::driver::os::signals;
-use crate::tools::cli::DevArgs;
 use crate::tools::connect::home::DevAddressFile;
+use crate::tools::dev::options::DevArgs;
 use crate::tools::words::counted;
 
 /// How long nodes may take to stop before they are killed.
@@ -34,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a development cluster could not run.
 #[derive(Debug, thiserror::Error)]
-pub enum DevError {
+pub(super) enum DevError {
     /// Folder or ports.
     #[error(transparent)]
     Layout(#[from] LayoutError),
@@ -69,7 +70,7 @@ struct Node {
 ///
 /// # Errors
 /// [`DevError`] with a sentence for the developer.
-pub fn run(args: &DevArgs) -> Result<(), DevError> {
+pub(super) fn run(args: &DevArgs) -> Result<(), DevError> {
     let layout = Layout::prepare(args)?;
     let addresses =
         (0..layout.nodes).map(|node| (layout.address(node, CLIENT), layout.address(node, REPLICA)));

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::connect::{Access, Cluster, Error, Outcome, Request};
@@ -14,11 +14,8 @@ use super::words;
 use crate::core::Evictee;
 use crate::driver::os::runtime;
 
-/// Name of the subcommand.
-pub const NAME: &str = "evict";
-
 #[derive(Args)]
-struct EvictArgs {
+pub(super) struct EvictArgs {
     /// A client id from the list (0x...), or the number that GetClients shows at this node; without
     /// it, list the members of all consumer groups
     #[arg(value_parser = parse_client)]
@@ -34,16 +31,8 @@ fn parse_client(text: &str) -> Result<String, &'static str> {
     parsed.ok_or("a client is a number, or 0x and up to 32 hexadecimal digits")
 }
 
-/// The subcommand, for the binary's parser.
-pub fn command() -> clap::Command {
-    EvictArgs::augment_args(clap::Command::new(NAME))
-        .about("End a client's session, so that other members get its partitions")
-}
-
-/// Runs the command to its end.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = EvictArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(evict(&args))
+pub(super) fn run(args: &EvictArgs) -> ExitCode {
+    words::exit_code(evict(args))
 }
 
 fn evict(args: &EvictArgs) -> Outcome<()> {

@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::connect::{Access, Cluster, Error, Outcome};
@@ -15,9 +15,6 @@ use super::deadline::{self, parse_timeout};
 use super::terminal::Format;
 use super::words;
 use crate::core::freeze::{FreezeReport, FreezeState};
-
-/// Name of the subcommand.
-pub const NAME: &str = "freeze";
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -31,7 +28,7 @@ const FEED_ADVICE: &str = "A feed (`biplane backup --every`) ends at a freeze an
                            generation.";
 
 #[derive(Args)]
-struct FreezeArgs {
+pub(super) struct FreezeArgs {
     /// Let the cluster serve applications again
     #[arg(long)]
     undo: bool,
@@ -45,16 +42,8 @@ struct FreezeArgs {
     access: Access,
 }
 
-/// The subcommand, for the binary's parser.
-pub fn command() -> clap::Command {
-    FreezeArgs::augment_args(clap::Command::new(NAME))
-        .about("Make the cluster refuse all applications, so that its next backup is final")
-}
-
-/// Runs the command to its end.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = FreezeArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(freeze_or_unfreeze(&args))
+pub(super) fn run(args: &FreezeArgs) -> ExitCode {
+    words::exit_code(freeze_or_unfreeze(args))
 }
 
 fn freeze_or_unfreeze(args: &FreezeArgs) -> Outcome<()> {

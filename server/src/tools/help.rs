@@ -6,15 +6,12 @@ mod topic_path;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap::{Args, Command};
 use clap_complete::Shell;
 use serde_json::json;
 
 use super::terminal;
 use crate::driver::print;
-
-/// Name of the subcommand.
-pub const COMPLETIONS: &str = "completions";
 
 const INTRODUCTION: &str = "\
 Replicated message streaming for the clients of Apache Iggy.
@@ -89,7 +86,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
         &[
             ("bench", "Put a load on a cluster and measure it"),
             ("inspect", "Print the frames of a network capture"),
-            (COMPLETIONS, "Print the completion script of a shell"),
+            ("completions", "Print the completion script of a shell"),
         ],
     ),
 ];
@@ -111,7 +108,7 @@ fn arrange(command: Command) -> Command {
 }
 
 #[derive(Args)]
-struct CompletionsArgs {
+pub(super) struct CompletionsArgs {
     /// The shell
     shell: Shell,
     /// Print one JSON object that holds the script
@@ -119,15 +116,8 @@ struct CompletionsArgs {
     json: bool,
 }
 
-/// The subcommand, for the binary's parser.
-pub fn completions() -> Command {
-    CompletionsArgs::augment_args(Command::new(COMPLETIONS))
-        .about("Print the completion script of a shell: source <(biplane completions bash)")
-}
-
 /// Prints the script that completes `command`.
-pub fn print_completions(matches: &ArgMatches, mut command: Command) -> ExitCode {
-    let args = CompletionsArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+pub(super) fn print_completions(args: &CompletionsArgs, mut command: Command) -> ExitCode {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "biplane", &mut script);
     let script = String::from_utf8_lossy(&script);
@@ -142,11 +132,11 @@ pub fn print_completions(matches: &ArgMatches, mut command: Command) -> ExitCode
 
 /// Parses the command line. An address that cannot be used is a wrong command line, with exit code
 /// 2, except for `backup`, which exits with 1 whenever it is not complete.
-pub fn parse(command: clap::Command) -> clap::ArgMatches {
+pub(super) fn parse(command: clap::Command) -> clap::ArgMatches {
     use clap::error::{ContextKind, ErrorKind};
     let is_backup = std::env::args_os()
         .nth(1)
-        .is_some_and(|word| word == super::backup::NAME);
+        .is_some_and(|word| word == "backup");
     let matches = topic_path::parse(&arrange(command)).unwrap_or_else(|error| {
         let error = secrets::hide(error);
         // Clap itself would ignore a failure to print the help or the version.

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, FromArgMatches as _, value_parser};
+use clap::{Args, value_parser};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -32,15 +32,12 @@ use super::connect::{Outcome, random_text};
 use super::terminal::Format;
 use super::{files, words};
 
-/// Name of the subcommand.
-pub const NAME: &str = "init";
-
 const ROOT: &str = "iggy";
 const RENEWAL: &str = "renewal-";
 const ISSUED: &str = "issued.json";
 
 #[derive(Args)]
-struct InitArgs {
+pub(super) struct InitArgs {
     /// The IP address or host name of each of 1, 3 or 5 nodes. With --renew, the hosts that get a
     /// certificate, which may be new ones [default: all]
     #[arg(value_name = "HOST", required_unless_present_any = ["renew", "helm"])]
@@ -101,18 +98,8 @@ struct Issued {
     release: Option<Release>,
 }
 
-/// The subcommand, for the binary's parser.
-pub fn command() -> clap::Command {
-    InitArgs::augment_args(clap::Command::new(NAME)).about(
-        "Write a folder for each host of a new cluster, with its configuration, secrets and \
-         certificate, and one for clients. It overwrites nothing",
-    )
-}
-
-/// Runs the subcommand that [`command`] parsed.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = InitArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(write(&args))
+pub(super) fn run(args: &InitArgs) -> ExitCode {
+    words::exit_code(write(args))
 }
 
 fn write(args: &InitArgs) -> Outcome<()> {

@@ -27,31 +27,31 @@ mod text;
 mod v12;
 
 use printer::Printer;
-pub use printer::Tally;
+pub(super) use printer::Tally;
 
 /// Arguments of `biplane inspect`.
 #[derive(Debug, Clone, Args)]
-pub struct InspectArgs {
+pub(super) struct InspectArgs {
     /// A file of raw frames, of hex or JSON lines, or a pcap or pcapng capture; - is standard input
-    pub file: PathBuf,
+    pub(super) file: PathBuf,
     /// Print every header field and what the body holds
     #[arg(long)]
-    pub full: bool,
+    pub(super) full: bool,
     /// What the input is
     #[arg(long, value_enum, default_value_t = Format::Auto)]
-    pub format: Format,
+    pub(super) format: Format,
     /// Read only TCP connections of these ports; may be repeated
     #[arg(long, value_name = "PORT")]
-    pub port: Vec<u16>,
+    pub(super) port: Vec<u16>,
     /// Largest frame in bytes
     #[arg(long, default_value_t = biplane_wire::FRAME_SIZE_MAX_DEFAULT)]
     #[arg(value_parser = clap::value_parser!(u32).range(257..=256 * 1024 * 1024))]
-    pub size_max: u32,
+    pub(super) size_max: u32,
 }
 
 /// What the input is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(super) enum Format {
     /// Find out from the first bytes
     Auto,
     /// Frames back to back, as on a TCP connection
@@ -64,7 +64,7 @@ pub enum Format {
 
 /// Why there is nothing to walk over.
 #[derive(Debug, Error)]
-pub enum InspectError {
+pub(super) enum InspectError {
     /// The input cannot be opened or read.
     #[error("{}: {source}", path.display())]
     Input {
@@ -81,7 +81,7 @@ pub enum InspectError {
 /// Runs the command on the standard streams: lines to standard output, the count of frames to
 /// standard error.
 #[must_use]
-pub fn run(args: &InspectArgs) -> ExitCode {
+pub(super) fn run(args: &InspectArgs) -> ExitCode {
     let output = BufWriter::new(io::stdout().lock());
     match inspect_path(args, output) {
         Ok(tally) => {
@@ -117,7 +117,7 @@ fn inspect_path(args: &InspectArgs, output: impl Write) -> Result<Tally, Inspect
 ///
 /// When the input cannot be read or the output not be written; nothing that the input holds is
 /// an error.
-pub fn inspect(
+pub(super) fn inspect(
     args: &InspectArgs,
     input: impl Read + Send,
     output: impl Write,

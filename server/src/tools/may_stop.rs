@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
@@ -30,9 +30,6 @@ use crate::driver::node::BootError;
 use crate::driver::node::encryption::VisibleKeys;
 use crate::driver::os::runtime;
 
-/// Name of the subcommand.
-pub const NAME: &str = "may-stop";
-
 /// A frozen process accepts connections and says nothing.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(500);
@@ -42,7 +39,7 @@ const READY: &str = "/health/ready";
 const SERVING: &str = "/health/serving";
 
 #[derive(Args)]
-struct MayStopArgs {
+pub(super) struct MayStopArgs {
     /// The replica_id of the node that is to stop
     #[arg(long)]
     replica_id: Option<u8>,
@@ -62,20 +59,9 @@ struct MayStopArgs {
     format: Format,
 }
 
-/// The subcommand, for the binary's parser.
-pub fn command() -> clap::Command {
-    MayStopArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it, or a certificate, an encryption key or a security \
-         setting would keep it from coming back",
-    )
-}
-
-/// Runs the command to its end.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = MayStopArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+pub(super) fn run(args: &MayStopArgs) -> ExitCode {
     let mut notes = Notes::default();
-    let decision = match runtime::block_on(check(&args, &mut notes)) {
+    let decision = match runtime::block_on(check(args, &mut notes)) {
         Ok(decision) => decision,
         Err(error) => {
             words::complain(error);

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use biplane_journal::{Identity, decode_superblock};
 use biplane_metadata_plane::state::users::{ROOT_USER_ID, UserStatus};
 use biplane_wire::GroupId;
-use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::connect::random_text;
@@ -28,11 +28,8 @@ use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::compression::names::plain_name;
 use crate::driver::storage::file_disk::{DataFolder, FileView, FolderError};
 
-/// Name of the subcommand.
-pub const NAME: &str = "recover";
-
 #[derive(Debug, Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Mark a data folder that was restored from a copy: the node neither votes nor leads until it
     /// has caught up with the others
     Rejoin(Location),
@@ -87,7 +84,7 @@ fn parse_partition(text: &str) -> Result<GroupId, String> {
 }
 
 #[derive(Debug, Args)]
-struct Location {
+pub(super) struct Location {
     /// Data folder; wins over the `path` key
     #[arg(long)]
     data: Option<PathBuf>,
@@ -150,17 +147,7 @@ enum RecoverError {
     Password(String),
 }
 
-/// The subcommand, to be added to [`crate::tools::cli::Cli`].
-pub fn command() -> clap::Command {
-    Action::augment_subcommands(clap::Command::new(NAME))
-        .about("Prepare a stopped node's data folder after a restore, damage or a loss")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-}
-
-/// Runs the subcommand that [`command`] parsed.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let action = Action::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+pub(super) fn run(action: Action) -> ExitCode {
     let outcome = match action {
         Action::Rejoin(location) => rejoin(&location),
         Action::ForceLead { group, location } => force_lead(&location, group),

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use biplane_partition_plane::recovery::NodeIdentity;
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 
 use self::complete_generation::CompleteGeneration;
 use self::history::Direction;
@@ -58,11 +58,8 @@ use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
 use crate::core::boot::levels;
 
-/// Name of the subcommand.
-pub const NAME: &str = "restore";
-
 #[derive(Debug, Args)]
-struct RestoreArgs {
+pub(super) struct RestoreArgs {
     /// Directory or s3://BUCKET/PREFIX of a backup, folder of a standby, or copy of a stopped
     /// node's data folder
     #[arg(value_name = "SOURCE")]
@@ -235,20 +232,8 @@ impl RestoreError {
     }
 }
 
-/// The subcommand, to be added to [`crate::tools::cli::Cli`].
-pub fn command() -> clap::Command {
-    RestoreArgs::augment_args(clap::Command::new(NAME)).about(
-        "Build a node's data folder from a backup, or from the copy of a stopped node. Run it for \
-         every node of the new cluster, with the arguments of `serve`. It overwrites no node's \
-         data. With --follow the folder is a standby, which a last run with --generation finishes \
-         in seconds",
-    )
-}
-
-/// Runs the subcommand that [`command`] parsed.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = RestoreArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(restore(&args))
+pub(super) fn run(args: &RestoreArgs) -> ExitCode {
+    words::exit_code(restore(args))
 }
 
 fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {

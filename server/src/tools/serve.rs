@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use clap::Args;
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
@@ -21,14 +22,38 @@ use crate::driver::os::{runtime, signals};
 use crate::driver::storage::clearing::ConfiguredFolders;
 use crate::driver::storage::file_disk::DataFolder;
 use crate::driver::threads::cpus;
-use crate::tools::cli::ServeArgs;
 
 /// The status with which Rust ends a process whose main thread panics.
 const EXIT_PANIC: i32 = 101;
 
+/// Arguments of `biplane serve`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct ServeArgs {
+    /// This node's replica_id in [[cluster.nodes]]; mandatory when clustering is on
+    #[arg(long)]
+    pub(super) replica_id: Option<u8>,
+    /// Configuration file; else IGGY_CONFIG_PATH, else core/server/config.toml, here or above
+    #[arg(long)]
+    pub(super) config: Option<PathBuf>,
+    /// Data folder; wins over the `path` key
+    #[arg(long)]
+    pub(super) data: Option<PathBuf>,
+    /// Delete the node's data first, and leave other files in the folder; in a cluster the node
+    /// recovers its data from its peers
+    #[arg(long, short)]
+    pub(super) fresh: bool,
+    /// Create the root user as iggy/iggy where IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD are unset
+    #[arg(long)]
+    pub(super) with_default_root_credentials: bool,
+    /// Print one JSON line to standard output at each change of role or view, and stop when
+    /// standard input closes; for supervisors
+    #[arg(long, hide = true)]
+    pub(super) supervised: bool,
+}
+
 /// Why serving ended with an error.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub(super) enum ServeError {
     /// The file is refused.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -67,7 +92,7 @@ impl ServeError {
 }
 
 /// Runs a node to its end.
-pub fn run(args: &ServeArgs) -> ExitCode {
+pub(super) fn run(args: &ServeArgs) -> ExitCode {
     let status = match serve(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -128,7 +153,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let logs = LogFiles::of(&config.logging, folder.path()).map(|it| it.with_min_free(min_free));
     let level = &config.logging.level;
     let export = config.export(&identity);
-    observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
+    observe::install(level, variables.get("RUST_LOG"), logs, export)?;
     let _level = observe::follow_level(config.file().map(Path::to_owned), &variables);
     exit_at_panics();
     if let Some(leftovers) = leftovers {

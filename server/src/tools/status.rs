@@ -5,13 +5,12 @@
 
 mod survey;
 pub(super) mod table;
-#[doc(hidden)]
-pub mod usage;
+pub(super) mod usage;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -32,7 +31,7 @@ const DEGRADED: u8 = 2;
 const LEADERLESS: u8 = 3;
 
 #[derive(Args)]
-struct Flags {
+pub(super) struct StatusArgs {
     /// Refresh every two seconds
     #[arg(long)]
     watch: bool,
@@ -168,25 +167,11 @@ impl ClusterStatus {
     }
 }
 
-/// Rebuilds the `status` subcommand of [`crate::tools::cli::Cli`] with the connection flags that
-/// all commands share.
-#[doc(hidden)]
-pub fn complete(declared: clap::Command) -> clap::Command {
-    let about = declared.get_about().cloned().unwrap_or_default();
-    Flags::augment_args(clap::Command::new("status")).about(about)
-}
-
-/// Runs `status` with the arguments that the command from [`complete`] has parsed.
-#[doc(hidden)]
-pub fn run_matches(matches: &ArgMatches) -> ExitCode {
-    run_flags(&Flags::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))
-}
-
-fn run_flags(args: &Flags) -> ExitCode {
+pub(super) fn run(args: &StatusArgs) -> ExitCode {
     ExitCode::from(watch(args).map_err(words::complain).unwrap_or(FAILED))
 }
 
-fn watch(args: &Flags) -> Outcome<u8> {
+fn watch(args: &StatusArgs) -> Outcome<u8> {
     let cluster = Cluster::open(args.access.settings()?)?;
     loop {
         let status = survey::survey(&cluster)?;

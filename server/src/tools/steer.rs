@@ -1,27 +1,21 @@
 //! `biplane drain` and `biplane lead`: say which node leads, and wait until it is so.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::connect::{self, Access, Cluster, Outcome, Request};
 use super::terminal::Format;
-use super::words;
 use crate::driver::os::runtime::block_on;
-
-/// Name of the subcommand that makes a node lead nothing.
-pub const DRAIN: &str = "drain";
-/// Name of the subcommand that makes a node lead everything.
-pub const LEAD: &str = "lead";
 
 /// How long a command waits while no group moves.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
-struct DrainArgs {
+#[command(mut_arg("address", |it| it.help("HTTP address of the node")))]
+pub(super) struct DrainArgs {
     /// Let the node lead again
     #[arg(long)]
     undo: bool,
@@ -32,7 +26,7 @@ struct DrainArgs {
 }
 
 #[derive(Args)]
-struct LeadArgs {
+pub(super) struct LeadArgs {
     /// Name or replica_id of the node, as in [[cluster.nodes]]
     node: String,
     #[command(flatten)]
@@ -42,7 +36,7 @@ struct LeadArgs {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum SteerError {
+pub(super) enum SteerError {
     #[error(transparent)]
     Ask(#[from] connect::Error),
     #[error("no node that answers is named {0:?}; `biplane status` lists the nodes")]
@@ -56,25 +50,7 @@ enum SteerError {
     Stuck(u64),
 }
 
-/// Both subcommands, for the binary's parser.
-pub fn commands() -> [Command; 2] {
-    let drain = DrainArgs::augment_args(Command::new(DRAIN))
-        .about("Make the node at --address hand over all it leads, until it restarts")
-        .mut_arg("address", |it| it.help("HTTP address of the node"));
-    let lead = LeadArgs::augment_args(Command::new(LEAD)).about("Make one node lead all groups");
-    [drain, lead]
-}
-
-/// Runs the subcommand of this name to its end.
-pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
-    let done = match name {
-        DRAIN => DrainArgs::from_arg_matches(matches).map(drain),
-        _ => LeadArgs::from_arg_matches(matches).map(lead),
-    };
-    words::exit_code(done.unwrap_or_else(|error| error.exit()))
-}
-
-fn drain(args: DrainArgs) -> Result<(), SteerError> {
+pub(super) fn drain(args: DrainArgs) -> Result<(), SteerError> {
     let cluster = Cluster::open(args.access.settings()?)?;
     let address = cluster.only_address()?;
     let ask = |request| block_on(cluster.at(address, request));
@@ -103,7 +79,7 @@ fn drain(args: DrainArgs) -> Result<(), SteerError> {
     Ok(())
 }
 
-fn lead(args: LeadArgs) -> Result<(), SteerError> {
+pub(super) fn lead(args: LeadArgs) -> Result<(), SteerError> {
     let cluster = Cluster::connect(&args.access)?;
     let list = cluster.list();
     let unknown = || SteerError::NoSuchNode(args.node.clone());

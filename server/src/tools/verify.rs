@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::Args;
 
 use self::report::{Report, Summary};
 use super::progress::Progress;
@@ -16,9 +16,6 @@ use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceEr
 use super::store::Location;
 use super::terminal::Format;
 use super::words;
-
-/// Name of the subcommand.
-pub const NAME: &str = "verify";
 
 const INTACT: u8 = 0;
 /// The directory could not be checked.
@@ -47,7 +44,7 @@ const REPAIR_STANDBY: &str = "`biplane restore --follow` copies damaged files fr
     Without the backup, restore another standby into an empty folder.";
 
 #[derive(Debug, Args)]
-struct VerifyArgs {
+pub(super) struct VerifyArgs {
     /// Data folder of a stopped node or a standby, or directory or s3://BUCKET/PREFIX of a backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
@@ -57,19 +54,9 @@ struct VerifyArgs {
     format: Format,
 }
 
-/// The subcommand, to be added to [`crate::tools::cli::Cli`].
-pub fn command() -> clap::Command {
-    VerifyArgs::augment_args(clap::Command::new(NAME)).about(
-        "Check a stopped node's data folder, a standby, or all generations of a backup, and list \
-         the damage. Exit code 0: intact; 1: it cannot be checked; 3: damaged or incomplete",
-    )
-}
-
-/// Runs the subcommand that [`command`] parsed.
-pub fn run(matches: &ArgMatches) -> ExitCode {
-    let args = VerifyArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+pub(super) fn run(args: &VerifyArgs) -> ExitCode {
     let mut report = Report::new(args.format);
-    let code = verify_all(&args, &mut report).unwrap_or_else(|error| refuse(error, &mut report));
+    let code = verify_all(args, &mut report).unwrap_or_else(|error| refuse(error, &mut report));
     if code != FAILED {
         report.finish(code == INTACT);
     }

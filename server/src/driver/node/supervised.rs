@@ -10,7 +10,7 @@ use crate::core::monitor::readiness::Readiness;
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub enum Report {
+pub(crate) enum Report {
     /// The listeners are open.
     Listening {
         /// Replica id.
@@ -49,14 +49,14 @@ pub enum Report {
 impl Report {
     /// Writes the line to standard output. A supervisor that went away is not an error here: the
     /// node notices it by its closed standard input.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         if let Ok(line) = serde_json::to_string(self) {
             crate::driver::observe::write_report(&format!("{line}\n"));
         }
     }
 
     /// Reads one line; `None` when it is not a report.
-    pub fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         serde_json::from_str(line).ok()
     }
 }

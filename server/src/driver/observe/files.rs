@@ -40,7 +40,7 @@ const TOTAL_PARTS: u64 = 4;
 
 /// Where log files go and when they end.
 #[derive(Debug, Clone)]
-pub struct LogFiles {
+pub(crate) struct LogFiles {
     data: PathBuf,
     folder: PathBuf,
     file_bytes_max: u64,
@@ -53,7 +53,7 @@ pub struct LogFiles {
 
 impl LogFiles {
     /// Reads the settings from the configuration. Returns `None` if log files are off.
-    pub fn of(section: &Logging, data: &Path) -> Option<Self> {
+    pub(crate) fn of(section: &Logging, data: &Path) -> Option<Self> {
         section.file_enabled.then(|| Self {
             data: data.to_owned(),
             folder: data.join(&section.path),
@@ -71,7 +71,7 @@ impl LogFiles {
     }
 
     /// The file being written of a data folder.
-    pub fn current(section: &Logging, data: &Path) -> Option<PathBuf> {
+    pub(crate) fn current(section: &Logging, data: &Path) -> Option<PathBuf> {
         Self::of(section, data).map(|files| files.folder.join(NAME))
     }
 
@@ -79,7 +79,7 @@ impl LogFiles {
     ///
     /// # Errors
     /// One sentence that names the folder.
-    pub fn open(self) -> Result<Writer, String> {
+    pub(crate) fn open(self) -> Result<Writer, String> {
         let folder = self.folder.display().to_string();
         let failed = |error: io::Error| {
             format!("configuration key logging.path: {folder} cannot be written: {error}")
@@ -191,7 +191,7 @@ pub(crate) struct LogSpace {
 
 /// Where log lines are written to.
 #[derive(Debug, Clone)]
-pub struct Writer(Arc<Mutex<State>>);
+pub(crate) struct Writer(Arc<Mutex<State>>);
 
 impl Writer {
     /// Does what must not wait for the next line: a deleted file keeps its space while it is open.

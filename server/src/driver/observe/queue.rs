@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -29,8 +29,6 @@ struct Shared {
     arrived: Condvar,
     written: Condvar,
     dropped: AtomicU64,
-    /// See [`LineQueue::wait_for_lines`].
-    waits: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -91,15 +89,6 @@ impl LineQueue {
         }
         state.push(line.to_vec());
         self.0.arrived.notify_one();
-        drop(state);
-        if self.0.waits.load(Ordering::Relaxed) {
-            self.drain(STALL_LIMIT);
-        }
-    }
-
-    /// From now on a caller waits until its line is written, unless the writer is stalled.
-    pub(super) fn wait_for_lines(&self) {
-        self.0.waits.store(true, Ordering::Relaxed);
     }
 
     /// Waits until all lines are written, while the writer makes progress and `limit` has not

@@ -9,14 +9,14 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-pub use async_std::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded, unbounded};
+pub(crate) use async_std::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 pub use async_std::task::{JoinHandle, block_on};
 use futures::future::{Either, select};
 pub(crate) use quic::QuicRuntime;
 use reactor::Reactor;
 pub(crate) use reactor::take_spin_time;
 use spin::Spin;
-pub use tcp::{TcpListener, TcpStream};
+pub(crate) use tcp::{TcpListener, TcpStream};
 
 use super::platform;
 
@@ -35,7 +35,7 @@ static EXECUTOR: OnceLock<Arc<Reactor>> = OnceLock::new();
 ///
 /// A node needs one, for its event loop and the sockets next to it. It starts further threads
 /// itself, since it must choose which task runs where.
-pub fn configure(threads: usize) {
+pub(crate) fn configure(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
         // No variable has this name, so none overrides the number.
         .with_env_var("")
@@ -108,7 +108,7 @@ pub(crate) fn spawn_local(task: impl Future<Output = ()> + 'static) {
 }
 
 /// Runs blocking work (password hashing) outside the executor threads.
-pub fn spawn_blocking<F, T>(work: F) -> JoinHandle<T>
+pub(crate) fn spawn_blocking<F, T>(work: F) -> JoinHandle<T>
 where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
@@ -118,7 +118,7 @@ where
 }
 
 /// Waits for `duration`.
-pub async fn sleep(duration: Duration) {
+pub(crate) async fn sleep(duration: Duration) {
     match Instant::now().checked_add(duration) {
         Some(at) => timer::Timer::at(at).await,
         None => std::future::pending().await,
@@ -145,6 +145,6 @@ pub(crate) async fn after_others(future: impl Future<Output = ()>) {
 }
 
 /// Yields, so that every other runnable task can run.
-pub async fn yield_now() {
+pub(crate) async fn yield_now() {
     async_std::task::yield_now().await;
 }

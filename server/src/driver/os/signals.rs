@@ -15,7 +15,7 @@ use signal_hook::iterator::Signals;
 ///
 /// # Errors
 /// What the operating system said when it refused the handler.
-pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
+pub(crate) fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
     listen(stop, unless_ignored([SIGINT, SIGHUP]), false)
 }
 

@@ -3,21 +3,28 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::Args;
 use serde::Serialize;
 
 use super::{BenchError, write};
 
-const JSON: &str = "json";
-
-/// Adds `--json` to a subcommand whose arguments are a public, exhaustive struct without it.
-pub(super) fn with_json(command: Command) -> Command {
-    let arg = Arg::new(JSON).long(JSON).value_name("FILE");
-    let help = "Write all figures as JSON to this file; `-` is standard output";
-    command.arg(arg.value_parser(value_parser!(PathBuf)).help(help))
+/// The arguments of a subcommand, followed by `--json`.
+#[derive(Debug, Args)]
+pub(in crate::tools) struct WithOutput<T: Args> {
+    #[command(flatten)]
+    pub(super) args: T,
+    /// Write all figures as JSON to this file; `-` is standard output
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Default)]
+impl<T: Args> WithOutput<T> {
+    pub(super) fn output(&self) -> Output<'_> {
+        Output::new(self.json.as_deref())
+    }
+}
+
+#[derive(Clone, Copy)]
 pub(super) struct Output<'a> {
     json: Option<&'a Path>,
 }
@@ -25,13 +32,6 @@ pub(super) struct Output<'a> {
 impl<'a> Output<'a> {
     pub(super) fn new(json: Option<&'a Path>) -> Self {
         Self { json }
-    }
-
-    /// As the arguments of `bench` ask.
-    pub(super) fn of(bench: &'a ArgMatches) -> Self {
-        let subcommand = bench.subcommand();
-        let json = subcommand.and_then(|(_, it)| it.try_get_one::<PathBuf>(JSON).ok()?);
-        Self::new(json.map(PathBuf::as_path))
     }
 
     fn prints_json(self) -> bool {

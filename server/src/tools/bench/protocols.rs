@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Command};
+use clap::Args;
 
 use super::BenchError;
 use super::calls::{self, Destination, Reader};
@@ -19,8 +19,6 @@ use super::scaling::{Line, USER, primary, push, show};
 use super::transport::{Protocol, Transport};
 use crate::driver::limits::descriptors;
 use crate::driver::os::clock::wall_micros;
-
-pub(super) const NAME: &str = "protocols";
 
 const LOADS: [(&str, Workload, &str); 3] = [
     (
@@ -44,7 +42,7 @@ const CONSUMERS_PER_PARTITION: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Args)]
-pub(super) struct ProtocolsArgs {
+pub(in crate::tools) struct ProtocolsArgs {
     /// How often each load runs in each protocol; the median ratio counts
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=99))]
     repetitions: u32,
@@ -62,11 +60,6 @@ pub(super) struct ProtocolsArgs {
     wait: u64,
     #[command(flatten)]
     cluster: ClusterArgs,
-}
-
-pub(super) fn command() -> Command {
-    let about = "Start a cluster of three nodes and measure client protocol 0.12 against 0.11";
-    ProtocolsArgs::augment_args(Command::new(NAME)).about(about)
 }
 
 /// Runs everything, and prints what was measured even if a later load fails.

@@ -12,7 +12,7 @@ use super::calls;
 use super::connection::Connection;
 use super::output::Output;
 use super::record::{Figures, Record};
-pub use super::topology_args::TopologyArgs;
+pub(in crate::tools) use super::topology_args::TopologyArgs;
 use super::transport::Transport;
 use super::{BenchError, sample_process};
 

@@ -8,13 +8,13 @@ use crate::driver::net::hosts::parse_address;
 
 /// Arguments of `biplane bench topology`.
 #[derive(Debug, Clone, Args)]
-pub struct TopologyArgs {
+pub(in crate::tools) struct TopologyArgs {
     /// Client address of any node
     #[arg(long, default_value = "127.0.0.1:8090", value_parser = parse_address)]
-    pub address: SocketAddr,
+    pub(in crate::tools) address: SocketAddr,
     /// User
     #[arg(long, default_value = "iggy")]
-    pub user: String,
+    pub(in crate::tools) user: String,
     /// Password
     #[arg(
         long,
@@ -22,24 +22,24 @@ pub struct TopologyArgs {
         hide_env_values = true,
         default_value = "iggy"
     )]
-    pub password: String,
+    pub(in crate::tools) password: String,
     /// Streams to create
     #[arg(long, default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub streams: u32,
+    pub(in crate::tools) streams: u32,
     /// Topics in each
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub topics: u32,
+    pub(in crate::tools) topics: u32,
     /// Partitions of each topic
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub partitions: u32,
+    pub(in crate::tools) partitions: u32,
     /// Connections that create side by side
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub connections: u32,
+    pub(in crate::tools) connections: u32,
     /// Process ids of the nodes, to measure their memory
     #[arg(long, value_delimiter = ',')]
-    pub pids: Vec<u32>,
+    pub(in crate::tools) pids: Vec<u32>,
     /// Delete what was created
     #[arg(long)]
-    pub clean: bool,
+    pub(in crate::tools) clean: bool,
 }

@@ -9,7 +9,7 @@
 //! There is no transaction and no stored state: after an interruption, the next run plans the rest.
 
 mod change;
-pub(super) mod export;
+pub(in crate::tools) mod export;
 mod file;
 mod inventory;
 mod plan;
@@ -37,7 +37,7 @@ const DIFFERS: u8 = 3;
 const NAMED_MAX: usize = 20;
 
 #[derive(Args)]
-pub(super) struct ApplyArgs {
+pub(in crate::tools) struct ApplyArgs {
     /// A TOML file such as `biplane export` prints, or - for standard input
     file: PathBuf,
     /// Only show the changes. Exit code 0: there are none; 3: there are some; 1: failed
@@ -49,7 +49,7 @@ pub(super) struct ApplyArgs {
     common: Common,
 }
 
-pub(super) fn run(args: &ApplyArgs) -> ExitCode {
+pub(in crate::tools) fn run(args: &ApplyArgs) -> ExitCode {
     apply(args).unwrap_or_else(|error| words::exit_code(Err(error)))
 }
 

@@ -37,7 +37,7 @@ use crate::tools::deadline;
 use crate::tools::names::{Intent, Kind, Target};
 
 #[derive(Args)]
-pub(super) struct ConsumeArgs {
+pub(in crate::tools) struct ConsumeArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     /// Where to begin: start, end, an offset, an age such as 2h, a time such as
@@ -107,7 +107,7 @@ fn group_identifier(group: &Target) -> Identifier<'_> {
     }
 }
 
-pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
+pub(in crate::tools) fn run(args: &ConsumeArgs) -> Outcome<()> {
     span::check_order(args.from, args.until)?;
     if let Some(word) = &args.group {
         args.topic_address

@@ -24,7 +24,7 @@ use crate::tools::terminal::Consent;
 use crate::tools::words;
 
 #[derive(Subcommand)]
-pub(super) enum GroupCommand {
+pub(in crate::tools) enum GroupCommand {
     /// Show the members of a group, and its position and lag in each partition
     Describe(GroupArgs),
     /// Move a group without members, so that it reads messages again or skips them. It needs the
@@ -37,7 +37,7 @@ pub(super) enum GroupCommand {
 }
 
 #[derive(Args)]
-pub(super) struct DeleteArgs {
+pub(in crate::tools) struct DeleteArgs {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub(super) struct DeleteArgs {
 }
 
 #[derive(Args)]
-pub(super) struct GroupArgs {
+pub(in crate::tools) struct GroupArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     /// The consumer group, by name or id
@@ -56,7 +56,7 @@ pub(super) struct GroupArgs {
 }
 
 #[derive(Args)]
-pub(super) struct SeekArgs {
+pub(in crate::tools) struct SeekArgs {
     /// What the group reads next: start, end, an offset, an age such as 2h, or a time such as
     /// 2026-01-31T09:00:00Z; +N and -N count from where it stands
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
@@ -134,7 +134,7 @@ struct Move {
     end_offset: u64,
 }
 
-pub(super) fn run(command: GroupCommand) -> Outcome<()> {
+pub(in crate::tools) fn run(command: GroupCommand) -> Outcome<()> {
     match command {
         GroupCommand::Describe(args) => describe(&args),
         GroupCommand::Seek(args) => seek(&args),

@@ -12,7 +12,7 @@ use crate::tools::status::table::{items, number};
 use crate::tools::status::usage::{Figures, Reader, table};
 
 #[derive(Args)]
-pub(super) struct ListArgs {
+pub(in crate::tools) struct ListArgs {
     /// Only this stream, by name or id
     #[arg(value_parser = values::name)]
     stream: Option<String>,

@@ -10,7 +10,7 @@ use crate::tools::files::At as _;
 use crate::tools::{terminal, words};
 
 #[derive(Args)]
-pub(super) struct LoginArgs {
+pub(in crate::tools) struct LoginArgs {
     /// How long the token lasts, such as 12h or forever
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = values::duration)]
     expiry: u64,
@@ -19,7 +19,7 @@ pub(super) struct LoginArgs {
 }
 
 #[derive(Args)]
-pub(super) struct LogoutArgs {
+pub(in crate::tools) struct LogoutArgs {
     /// The profile [env: BIPLANE_PROFILE] [default: the one in use]
     #[arg(long)]
     profile: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct LogoutArgs {
     json: bool,
 }
 
-pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
+pub(in crate::tools) fn log_in(args: &LoginArgs) -> Outcome<()> {
     let named = args.common.access.profile_name();
     // A login to another cluster must not replace the profile that happens to be in use.
     let name = named.clone().unwrap_or_else(|| {
@@ -118,7 +118,7 @@ fn revoke(profile: &Profile) -> Outcome<()> {
     }
 }
 
-pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
+pub(in crate::tools) fn log_out(args: &LogoutArgs) -> Outcome<()> {
     let access = Access {
         profile: args.profile.clone(),
         ..Access::default()

@@ -41,7 +41,7 @@ pub(super) const REQUEST_OVERHEAD: usize = 2048;
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
-pub(super) struct ProduceArgs {
+pub(in crate::tools) struct ProduceArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     /// Read this file in place of standard input
@@ -148,7 +148,7 @@ impl ProduceArgs {
     }
 }
 
-pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
+pub(in crate::tools) fn run(args: &ProduceArgs) -> Outcome<()> {
     let headers = args.headers()?;
     let input = Input::open(args.file.as_deref())?;
     let cluster = args.common.connect()?;

@@ -10,7 +10,7 @@ use crate::tools::status::usage::table;
 use crate::tools::{terminal, words};
 
 #[derive(Subcommand)]
-pub(super) enum ProfileCommand {
+pub(in crate::tools) enum ProfileCommand {
     /// List the profiles, without their tokens
     List {
         /// Print JSON
@@ -27,7 +27,7 @@ pub(super) enum ProfileCommand {
     },
 }
 
-pub(super) fn run(command: ProfileCommand) -> Outcome<()> {
+pub(in crate::tools) fn run(command: ProfileCommand) -> Outcome<()> {
     match command {
         ProfileCommand::List { json: true } => {
             println!("{}", terminal::json(&json!({ "profiles": rows()? })))

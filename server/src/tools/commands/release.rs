@@ -14,7 +14,7 @@ use crate::tools::terminal::Consent;
 use crate::tools::words;
 
 #[derive(Args)]
-pub(super) struct ReleaseArgs {
+pub(in crate::tools) struct ReleaseArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     /// Delete the offsets of this consumer (name or id) in the partitions where they block
@@ -64,7 +64,7 @@ fn find<'a>(
     Ok((rows[at], target))
 }
 
-pub(super) fn run(args: &ReleaseArgs) -> Outcome<()> {
+pub(in crate::tools) fn run(args: &ReleaseArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let resolver = args
         .topic_address

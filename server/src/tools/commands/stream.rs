@@ -11,7 +11,7 @@ use crate::tools::terminal::Consent;
 use crate::tools::words;
 
 #[derive(Subcommand)]
-pub(super) enum StreamCommand {
+pub(in crate::tools) enum StreamCommand {
     /// List the streams that you may see, with their topics, messages and size
     List(Common),
     /// Delete a stream with all its topics and their messages, unless a group has members
@@ -19,7 +19,7 @@ pub(super) enum StreamCommand {
 }
 
 #[derive(Args)]
-pub(super) struct DeleteArgs {
+pub(in crate::tools) struct DeleteArgs {
     /// The stream, by name or id
     #[arg(value_parser = values::name)]
     stream: String,
@@ -33,7 +33,7 @@ pub(super) struct DeleteArgs {
     common: Common,
 }
 
-pub(super) fn run(command: StreamCommand) -> Outcome<()> {
+pub(in crate::tools) fn run(command: StreamCommand) -> Outcome<()> {
     match command {
         StreamCommand::List(common) => list::streams(common),
         StreamCommand::Delete(args) => delete(&args),

@@ -24,7 +24,7 @@ const OUTLIVES_LOGIN: &str = "a new token cannot outlast the token with which th
     in. Choose a shorter --expiry, or pass --username and --password";
 
 #[derive(Subcommand)]
-pub(super) enum TokenCommand {
+pub(in crate::tools) enum TokenCommand {
     /// Print a new token. For one with fewer rights, see `biplane user create --with-token`
     Create(CreateArgs),
     /// List your tokens, or those of another user
@@ -34,7 +34,7 @@ pub(super) enum TokenCommand {
 }
 
 #[derive(Args)]
-pub(super) struct CreateArgs {
+pub(in crate::tools) struct CreateArgs {
     /// Its name, of 3 to 30 bytes
     #[arg(value_parser = token_name)]
     name: String,
@@ -46,7 +46,7 @@ pub(super) struct CreateArgs {
 }
 
 #[derive(Args)]
-pub(super) struct DeleteArgs {
+pub(in crate::tools) struct DeleteArgs {
     /// Its name
     #[arg(value_parser = values::name)]
     name: String,
@@ -57,7 +57,7 @@ pub(super) struct DeleteArgs {
 }
 
 #[derive(Args)]
-pub(super) struct OwnerArgs {
+pub(in crate::tools) struct OwnerArgs {
     /// The tokens of this user, by name or id. It takes manage_users, and only root may name root
     #[arg(long, value_parser = values::name)]
     user: Option<String>,
@@ -218,7 +218,7 @@ fn delete_from(cluster: &Cluster, tokens: &str, name: &str, may_be_in_use: bool)
     cluster.settle(attempt, may_be_of_repeat, check)
 }
 
-pub(super) fn run(command: TokenCommand) -> Outcome<()> {
+pub(in crate::tools) fn run(command: TokenCommand) -> Outcome<()> {
     match command {
         TokenCommand::Create(CreateArgs {
             name,

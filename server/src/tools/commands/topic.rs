@@ -35,7 +35,7 @@ const SEGMENT_STEP: u64 = 512;
 const SEGMENTS_MIN: u64 = 4;
 
 #[derive(Subcommand)]
-pub(super) enum TopicCommand {
+pub(in crate::tools) enum TopicCommand {
     /// Create a topic, and its stream if that is missing
     Create(CreateArgs),
     /// Show the options and the partitions of a topic
@@ -91,7 +91,7 @@ pub(super) struct Shape {
 }
 
 #[derive(Args)]
-pub(super) struct CreateArgs {
+pub(in crate::tools) struct CreateArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -105,7 +105,7 @@ pub(super) struct CreateArgs {
 }
 
 #[derive(Args)]
-pub(super) struct DescribeArgs {
+pub(in crate::tools) struct DescribeArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub(super) struct DescribeArgs {
 }
 
 #[derive(Args)]
-pub(super) struct AlterArgs {
+pub(in crate::tools) struct AlterArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -132,7 +132,7 @@ pub(super) struct AlterArgs {
 }
 
 #[derive(Args)]
-pub(super) struct DeleteArgs {
+pub(in crate::tools) struct DeleteArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -144,7 +144,7 @@ pub(super) struct DeleteArgs {
 }
 
 #[derive(Args)]
-pub(super) struct PurgeArgs {
+pub(in crate::tools) struct PurgeArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
     #[command(flatten)]
@@ -175,7 +175,7 @@ fn option(text: &str) -> Result<(String, String), String> {
     }
 }
 
-pub(super) fn run(command: TopicCommand) -> ExitCode {
+pub(in crate::tools) fn run(command: TopicCommand) -> ExitCode {
     words::exit_code(match command {
         TopicCommand::Create(args) => create(&args),
         TopicCommand::Describe(args) => describe(&args),

@@ -16,7 +16,7 @@ pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 // A doc comment would become the help of each command that has these.
 #[derive(clap::Args)]
-pub(super) struct TopicArgs {
+pub(in crate::tools) struct TopicArgs {
     /// The stream, by name or id. STREAM/TOPIC gives the topic too
     #[arg(value_parser = values::name)]
     stream: String,

@@ -20,7 +20,7 @@ use crate::tools::words;
 const FIRST_TOKEN: &str = "first";
 
 #[derive(Subcommand)]
-pub(super) enum UserCommand {
+pub(in crate::tools) enum UserCommand {
     /// Create a user, and print a new password or a token. Only that goes to standard output
     Create(CreateArgs),
     /// List the users
@@ -41,7 +41,7 @@ pub(super) enum UserCommand {
 }
 
 #[derive(Args)]
-pub(super) struct CreateArgs {
+pub(in crate::tools) struct CreateArgs {
     /// The name, of 3 to 50 bytes
     #[arg(value_parser = username)]
     name: String,
@@ -69,7 +69,7 @@ pub(super) struct CreateArgs {
 }
 
 #[derive(Args)]
-pub(super) struct UserArgs {
+pub(in crate::tools) struct UserArgs {
     /// The user, by name or id
     #[arg(value_parser = values::name)]
     name: String,
@@ -80,7 +80,7 @@ pub(super) struct UserArgs {
 }
 
 #[derive(Args)]
-pub(super) struct PasswordArgs {
+pub(in crate::tools) struct PasswordArgs {
     /// Set the password of another user without the present one, and ask only for the new one. It
     /// takes manage_users. For root, see `biplane recover root-password`
     #[arg(long)]
@@ -90,7 +90,7 @@ pub(super) struct PasswordArgs {
 }
 
 #[derive(Args)]
-pub(super) struct GrantArgs {
+pub(in crate::tools) struct GrantArgs {
     #[command(flatten)]
     rights: Rights,
     /// Take all other rights away
@@ -103,7 +103,7 @@ pub(super) struct GrantArgs {
 }
 
 #[derive(Args)]
-pub(super) struct DeleteArgs {
+pub(in crate::tools) struct DeleteArgs {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -111,7 +111,7 @@ pub(super) struct DeleteArgs {
 }
 
 #[derive(Args)]
-pub(super) struct RevokeArgs {
+pub(in crate::tools) struct RevokeArgs {
     #[command(flatten)]
     rights: Rights,
     #[command(flatten)]
@@ -125,7 +125,7 @@ pub(super) fn username(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn run(command: UserCommand) -> Outcome<()> {
+pub(in crate::tools) fn run(command: UserCommand) -> Outcome<()> {
     let outcome = match command {
         UserCommand::Create(args) => create(&args),
         UserCommand::List(common) => list(&common),

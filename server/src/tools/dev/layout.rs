@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::tools::cli::DevArgs;
+use crate::tools::dev::options::DevArgs;
 use crate::tools::files::{self, Lock};
 
 // Distances between a node's client port and each of its ports.
@@ -24,7 +24,7 @@ const CONFIG_HEADER: &str = "# Written by `biplane dev` at each start; edits are
 
 /// Why a development cluster cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum LayoutError {
+pub(in crate::tools) enum LayoutError {
     /// The folder cannot be created or written.
     #[error("the data folder {} cannot be used: {source}", path.display())]
     Folder {

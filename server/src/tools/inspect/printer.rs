@@ -11,13 +11,13 @@ use super::{body, v12};
 
 /// How many frames went by.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Tally {
+pub(in crate::tools) struct Tally {
     /// Whole frames.
-    pub frames: u64,
+    pub(in crate::tools) frames: u64,
     /// Frames that a receiver would not take.
-    pub refused: u64,
+    pub(in crate::tools) refused: u64,
     /// Lines about something that is no frame.
-    pub notes: u64,
+    pub(in crate::tools) notes: u64,
 }
 
 impl fmt::Display for Tally {

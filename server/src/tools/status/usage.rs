@@ -2,10 +2,9 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::table::{columns, items, number, word};
@@ -19,22 +18,8 @@ use crate::tools::{terminal, words};
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 const REQUESTS: [&str; 2] = ["send", "poll"];
 
-#[derive(Subcommand)]
-enum Command {
-    /// Show how many messages each consumer and consumer group has yet to read
-    Lag {
-        #[command(flatten)]
-        listing: Listing,
-        /// List each partition too
-        #[arg(long)]
-        partitions: bool,
-    },
-    /// Show the size, message rates and request latencies of topics
-    Topics(Listing),
-}
-
 #[derive(Args)]
-struct Listing {
+pub(in crate::tools) struct Listing {
     /// Only this stream, by name or id
     stream: Option<String>,
     /// Only this topic, by name or id
@@ -54,27 +39,6 @@ impl Listing {
         let (stream, topic) = resolver.filter(self.stream.as_deref(), self.topic.as_deref())?;
         Ok(Reader::of(cluster, stream.as_ref(), topic.as_ref()))
     }
-}
-
-/// The subcommands, for the binary's parser.
-pub fn commands() -> Vec<clap::Command> {
-    let all = Command::augment_subcommands(clap::Command::default());
-    all.get_subcommands().cloned().collect()
-}
-
-/// Runs the subcommand of the whole command line, if it is one of these.
-pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
-    matches
-        .subcommand_name()
-        .filter(|it| Command::has_subcommand(it))?;
-    let outcome = match Command::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
-        Command::Lag {
-            listing,
-            partitions,
-        } => lag(listing, partitions),
-        Command::Topics(listing) => topics(listing),
-    };
-    Some(words::exit_code(outcome))
 }
 
 /// Reads the rows of some topics.
@@ -202,7 +166,7 @@ pub(in crate::tools) fn table(keys: &[&str], rows: &[Value]) -> String {
     columns(&lines)
 }
 
-fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
+pub(in crate::tools) fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     let reader = args.reader(&cluster)?;
     let mut figures = reader.consumers(with_partitions)?;
@@ -234,7 +198,7 @@ fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
 }
 
 /// Each node counts the requests that it serves, so all are asked, twice.
-fn topics(args: Listing) -> Outcome<()> {
+pub(in crate::tools) fn topics(args: Listing) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     let reader = &args.reader(&cluster)?;
     let mut figures = reader.figures("topics?")?;

@@ -24,11 +24,11 @@ use crate::driver::os::traffic::Traffic;
 
 /// A listening socket.
 #[derive(Debug)]
-pub struct TcpListener(Source<std::net::TcpListener>);
+pub(crate) struct TcpListener(Source<std::net::TcpListener>);
 
 /// A TCP connection. Clones share the same socket.
 #[derive(Debug, Clone)]
-pub struct TcpStream(
+pub(crate) struct TcpStream(
     Arc<Source<std::net::TcpStream>>,
     Arc<Traffic>,
     /// The bytes moved in this round of the reactor, by [`Direction`].
@@ -40,7 +40,7 @@ impl TcpListener {
     ///
     /// # Errors
     /// The operating system's error.
-    pub fn new(listener: std::net::TcpListener) -> io::Result<Self> {
+    pub(crate) fn new(listener: std::net::TcpListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self(Source::new(listener)))
     }
@@ -49,7 +49,7 @@ impl TcpListener {
     ///
     /// # Errors
     /// The operating system's error.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.socket.local_addr()
     }
 
@@ -57,7 +57,7 @@ impl TcpListener {
     ///
     /// # Errors
     /// The operating system's error, which may concern the listener or only one connection.
-    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let accept = std::net::TcpListener::accept;
         let accepted = poll_fn(|context| self.0.poll(Direction::Read, context, accept, |_| false));
         let (stream, address) = accepted.await?;
@@ -71,7 +71,7 @@ impl TcpStream {
     ///
     /// # Errors
     /// The operating system's error.
-    pub async fn connect(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = Async::<std::net::TcpStream>::connect(address).await?;
         stream.into_inner().map(Self::new)
     }
@@ -115,7 +115,7 @@ impl TcpStream {
     ///
     /// # Errors
     /// The operating system's error.
-    pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
+    pub(crate) fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         self.0.socket.set_nodelay(nodelay)
     }
 
@@ -123,20 +123,8 @@ impl TcpStream {
     ///
     /// # Errors
     /// The operating system's error, for example that the connection is gone.
-    pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+    pub(crate) fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         self.0.socket.shutdown(how)
-    }
-
-    /// Reads some bytes, and returns their number; 0 means the end of the stream.
-    ///
-    /// `drained` is set to whether the read emptied the socket.
-    ///
-    /// # Errors
-    /// The operating system's error.
-    pub async fn read_some(&self, buffer: &mut [u8], drained: &mut bool) -> io::Result<usize> {
-        let count = poll_fn(|context| self.poll_some(context, buffer)).await?;
-        *drained = count < buffer.len().min(slice::bytes_max());
-        Ok(count)
     }
 
     fn poll_some(&self, context: &Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
@@ -221,6 +209,8 @@ mod tests {
     use std::io::Write as _;
     use std::time::Duration;
 
+    use futures::AsyncReadExt as _;
+
     use super::*;
     use crate::driver::os::runtime;
 
@@ -235,21 +225,20 @@ mod tests {
 
     #[test]
     fn bytes_that_come_after_a_short_read_are_waited_for() {
-        let (mut far, near) = pair();
-        let mut drained = false;
+        let (mut far, mut near) = pair();
         let mut buffer = [0; 8];
         far.write_all(b"abc").expect("written");
-        let first = runtime::block_on(near.read_some(&mut buffer, &mut drained));
-        assert_eq!((first.expect("read"), drained), (3, true));
+        let first = runtime::block_on(near.read(&mut buffer));
+        assert_eq!(first.expect("read"), 3);
         let writer = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(20));
             far.write_all(b"defghijk").expect("written");
             far
         });
-        let second = runtime::block_on(near.read_some(&mut buffer, &mut drained));
-        assert_eq!((second.expect("read"), drained), (8, false));
+        let second = runtime::block_on(near.read(&mut buffer));
+        assert_eq!(second.expect("read"), 8);
         drop(writer.join().expect("no panic"));
-        let end = runtime::block_on(near.read_some(&mut buffer, &mut drained));
+        let end = runtime::block_on(near.read(&mut buffer));
         assert_eq!(end.expect("the end"), 0);
     }
 
@@ -257,17 +246,17 @@ mod tests {
     fn a_socket_moves_between_threads_and_sees_an_end_that_came_with_its_last_bytes() {
         let (far, near) = pair();
         for is_last in [false, false, true] {
-            let (mut far, near) = (far.try_clone().expect("a clone"), near.clone());
+            let (mut far, mut near) = (far.try_clone().expect("a clone"), near.clone());
             let turn = async move {
-                let (mut buffer, mut drained) = ([0; 8], false);
-                let early = near.read_some(&mut buffer, &mut drained);
+                let mut buffer = [0; 8];
+                let early = near.read(&mut buffer);
                 assert!(runtime::timeout(Duration::ZERO, early).await.is_none());
                 far.write_all(b"abc").expect("written");
                 if is_last {
                     far.shutdown(Shutdown::Write).expect("shut");
                 }
                 for expected in [3, 0].into_iter().take(1 + usize::from(is_last)) {
-                    let read = near.read_some(&mut buffer, &mut drained);
+                    let read = near.read(&mut buffer);
                     let read = runtime::timeout(Duration::from_secs(60), read).await;
                     assert_eq!(read.expect("in time").expect("read"), expected);
                 }
@@ -279,18 +268,17 @@ mod tests {
 
     #[test]
     fn a_full_buffer_is_followed_by_what_is_already_there() {
-        let (mut far, near) = pair();
-        let mut drained = false;
+        let (mut far, mut near) = pair();
         far.write_all(b"abcdef").expect("written");
         for expected in [b"abc", b"def"] {
             let mut buffer = [0; 3];
-            let read = runtime::block_on(near.read_some(&mut buffer, &mut drained));
+            let read = runtime::block_on(near.read(&mut buffer));
             assert_eq!(read.expect("read"), 3);
-            assert_eq!((&buffer, drained), (expected, false));
+            assert_eq!(&buffer, expected);
         }
         near.shutdown(Shutdown::Read).expect("shut");
         let mut buffer = [0; 3];
-        let end = runtime::block_on(near.read_some(&mut buffer, &mut drained));
+        let end = runtime::block_on(near.read(&mut buffer));
         assert_eq!(end.expect("the end"), 0);
     }
 }

@@ -21,7 +21,7 @@ use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::{terminal, words};
 
 #[derive(Args)]
-pub(in crate::tools::commands) struct ExportArgs {
+pub(in crate::tools) struct ExportArgs {
     /// Leave out the users and their rights
     #[arg(long)]
     without_users: bool,
@@ -42,7 +42,7 @@ impl Table {
     }
 }
 
-pub(in crate::tools::commands) fn run(args: &ExportArgs) -> Outcome<()> {
+pub(in crate::tools) fn run(args: &ExportArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let inventory = Inventory::read(&cluster)?;
     let mut omissions = Vec::new();

@@ -57,7 +57,7 @@ use crate::tools::{deadline, terminal, words};
 const SOURCE: &str = "Source [default: the target's cluster]";
 
 #[derive(Args)]
-pub(in crate::tools::commands) struct CopyArgs {
+pub(in crate::tools) struct CopyArgs {
     /// The source's stream, by name or id. STREAM/TOPIC gives the topic too
     #[arg(value_parser = values::name)]
     stream: String,
