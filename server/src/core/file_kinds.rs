@@ -43,8 +43,8 @@ const PARTITION: &str = "P/";
 const PARTITION_FOLDER: &str = "streams/#/topics/#/partitions/#/";
 /// The table's name for the folder of the log files, wherever the configuration puts it.
 pub(crate) const LOGS: &str = "logs";
-/// What else belongs to a node: a file of Apache Iggy, the temporary file of a restore's record,
-/// and anything in the folder of a partition, whichever server or release wrote it.
+/// What else belongs to a node: a file of Apache Iggy, the temporary file of a restore by
+/// 0.7.0 or earlier, and anything in the folder of a partition, whichever server wrote it.
 const ALSO_OWN: [&str; 3] = [
     "state/log",
     "restore.tmp",

@@ -1,5 +1,6 @@
 //! Tasks, channels, clocks, signals and buffers: what every other part of the driver builds on.
 
+pub(crate) mod atomic_file;
 pub(crate) mod clock;
 pub(crate) mod mailbox;
 pub(crate) mod notify;

@@ -3,12 +3,15 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown,
+};
 use std::path::{Path, PathBuf};
 
 use biplane_wire::GroupId;
 
 use crate::driver::node::advice;
+use crate::driver::os::atomic_file::{self, PRIVATE};
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,13 +78,14 @@ impl Owner {
 
     /// Creates or replaces a file atomically and durably.
     pub(super) fn replace(self, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-        let temporary = path.with_extension("tmp");
-        // A killed run of another user may have left it.
-        let _ = fs::remove_file(&temporary);
-        // Half of a file would keep the volume full.
-        write(&temporary, bytes).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        self.take(&temporary);
-        fs::rename(&temporary, path).at(path)?;
+        let finish = |file: &File| {
+            if let Self::Other { user, group } = self {
+                // Only root can change the owner.
+                let _ = fchown(file, Some(user), Some(group));
+            }
+            file.sync_all()
+        };
+        atomic_file::replace(path, bytes, PRIVATE, finish).at(path)?;
         sync_dir(parent(path))
     }
 }
@@ -94,7 +98,11 @@ pub(super) fn create_dirs(path: &Path) -> Result<(), FileError> {
 /// Creates or empties a file.
 pub(super) fn create(path: &Path) -> Result<File, FileError> {
     let mut options = File::options();
-    let options = options.write(true).create(true).truncate(true).mode(0o600);
+    let options = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(PRIVATE);
     options.open(path).at(path)
 }
 

@@ -33,9 +33,8 @@ const OTHERS: &[&str] = &[
     "server/src/core/boot",
     // Temporary files, a key, and the server's own logs.
     "server/src/driver/connection/quic_reset.rs",
-    "server/src/driver/node/boot.rs",
-    "server/src/driver/node/root.rs",
     "server/src/driver/observe/files.rs",
+    "server/src/driver/os/atomic_file.rs",
     "server/src/tools/files.rs",
     // What these commands have made themselves.
     "server/src/tools/archive",

@@ -42,6 +42,7 @@ use crate::driver::node::diagnostics::Shown;
 use crate::driver::node::encryption::Encryption;
 use crate::driver::node::supervised::Report;
 use crate::driver::observe::LogFiles;
+use crate::driver::os::atomic_file::{self, ORDINARY};
 use crate::driver::os::clock::{self, TickCounter};
 use crate::driver::os::mailbox::{self, Bell, Post};
 use crate::driver::os::platform;
@@ -124,16 +125,13 @@ impl Node {
         folder: &Path,
     ) -> Result<(), BootError> {
         let path = folder.join(formats::CURRENT_CONFIG);
-        let written = || -> io::Result<()> {
-            // A reader that waits for the file never sees half of it.
-            let temporary = path.with_extension("toml.tmp");
-            let comment = KeyVariables::of(variables).to_comment()
-                + link_security::comment(variables).as_str()
-                + refusal::comment(variables).as_str();
-            std::fs::write(&temporary, comment + config.effective_text().as_str())?;
-            std::fs::rename(&temporary, &path)
-        };
-        written().or_else(|source| match source.kind() {
+        let text = KeyVariables::of(variables).to_comment()
+            + link_security::comment(variables).as_str()
+            + refusal::comment(variables).as_str()
+            + config.effective_text().as_str();
+        // A reader that waits for the file never sees half of it.
+        let written = atomic_file::replace(&path, text.as_bytes(), ORDINARY, |_| Ok(()));
+        written.or_else(|source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 tracing::warn!("the disk is full: starting without {}", path.display());
                 Ok(())

@@ -5,8 +5,7 @@
 //! changes the password. An empty node that joins a cluster replaces that file with a peer's.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use biplane_metadata_plane::RootUser;
@@ -16,6 +15,7 @@ use crate::config::Variables;
 use crate::core::boot::ROOT_FILE;
 use crate::core::root_checksums::RootChecksums;
 use crate::driver::node::passwords;
+use crate::driver::os::atomic_file::{ORDINARY, PRIVATE};
 use crate::driver::storage::boot_folder;
 use crate::driver::storage::file_disk::{FileView, create_durably, modes};
 
@@ -196,7 +196,7 @@ pub(crate) fn stored(folder: &Path) -> Result<Option<RootUser>, RootError> {
 pub(super) fn record_checksums(folder: &Path, checksums: &RootChecksums) {
     let is_current = RootChecksums::read(&FileView::of(folder)).as_ref() == Some(checksums);
     let path = folder.join(RootChecksums::FILE);
-    if !is_current && let Err(error) = boot_folder::replace(&path, &checksums.encode()) {
+    if !is_current && let Err(error) = boot_folder::replace(&path, &checksums.encode(), ORDINARY) {
         warn!(%error, "starting without {}", path.display());
     }
 }
@@ -232,7 +232,7 @@ fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
     }
 }
 
-/// Writes a temporary file, syncs it and renames it, so that a crash leaves no partial file.
+/// Stores a line durably, for the owner alone.
 fn write(path: &Path, text: &str) -> Result<(), RootError> {
     let failed = |source| RootError::File {
         path: path.to_owned(),
@@ -240,23 +240,7 @@ fn write(path: &Path, text: &str) -> Result<(), RootError> {
     };
     let folder = path.parent().unwrap_or(Path::new("."));
     create_durably(folder, modes::DATA).map_err(failed)?;
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let store = || -> io::Result<()> {
-        // A file that is left over would keep its mode.
-        let _ = fs::remove_file(&temporary);
-        let mut options = fs::File::options();
-        let mut file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        writeln!(file, "{text}")?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        fs::File::open(folder)?.sync_all()
-    };
-    store().map_err(failed)
+    boot_folder::replace(path, format!("{text}\n").as_bytes(), PRIVATE).map_err(failed)
 }
 
 fn random_password() -> Option<String> {

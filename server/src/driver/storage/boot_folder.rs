@@ -2,7 +2,7 @@
 //! executed on the calling thread.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,7 @@ use super::file_disk::{
 };
 use crate::core::boot::formats::RUNTIME;
 use crate::core::boot::{FileError, Folder};
+use crate::driver::os::atomic_file;
 
 /// Exists in a folder whose messages are encrypted, and tells their key from others.
 pub(crate) const FINGERPRINT: &str = "encryption.fingerprint";
@@ -187,7 +188,7 @@ impl WriteFiles for Stored<'_> {
                 file.sync_all()
             }
             DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => sync(&path),
-            DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
+            DiskOp::Replace { data, .. } => replace(&path, &bytes(data), atomic_file::ORDINARY),
             DiskOp::Rename { to, .. } => fs::rename(path, self.0.real(to)),
             DiskOp::CreateDirs { .. } => create_durably(&path, super::file_disk::modes::DATA),
             DiskOp::Remove { .. } => absent_is_fine(fs::remove_file(path)),
@@ -228,13 +229,11 @@ fn give_to_owner_of(folder: &Path, file: &File) -> io::Result<()> {
 }
 
 /// Creates or replaces a small file atomically and durably.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let (mut file, parent) = (File::create(&temporary)?, path.parent().unwrap_or(path));
-    give_to_owner_of(parent, &file)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
+pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let parent = path.parent().unwrap_or(path);
+    atomic_file::replace(path, bytes, mode, |file| {
+        give_to_owner_of(parent, file)?;
+        file.sync_all()
+    })?;
     File::open(parent)?.sync_all()
 }

@@ -25,7 +25,7 @@ use crate::core::boot::{
     CLEAN_STOP, FRESH_UNFINISHED, Folder as _, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED, levels,
 };
 use crate::core::used_keys::UsedKeys;
-use crate::driver::os::platform;
+use crate::driver::os::{atomic_file, platform};
 use crate::driver::storage::boot_folder::{BootFolder, FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock, Owner};
@@ -293,12 +293,13 @@ pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
 
 /// Replaces a file atomically, without a sync. Other users may read it whatever the umask.
 pub(super) fn replace_unsynced(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    fs::write(&temporary, bytes).at(path)?;
-    // Some file systems have no modes.
-    let _ = fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644));
-    fs::rename(&temporary, path).at(path)
+    const MODE: u32 = 0o644;
+    let publish = |file: &fs::File| {
+        // Some file systems have no modes.
+        let _ = file.set_permissions(fs::Permissions::from_mode(MODE));
+        Ok(())
+    };
+    atomic_file::replace(path, bytes, MODE, publish).at(path)
 }
 
 /// Removes a file or a directory, if it is there.

@@ -6,6 +6,7 @@ use std::path::Path;
 use biplane_partition_plane::cipher::{Cipher, NONCE_BYTES, TAG_BYTES};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 
+use crate::driver::os::atomic_file::ORDINARY;
 use crate::driver::storage::boot_folder::{self, FINGERPRINT};
 use crate::driver::storage::file_disk::FolderError;
 
@@ -55,7 +56,7 @@ impl Key {
 
 pub(super) fn write_fingerprint(fingerprint: &str, folder: &Path) -> Result<(), FolderError> {
     let path = folder.join(FINGERPRINT);
-    let written = boot_folder::replace(&path, format!("{fingerprint}\n").as_bytes());
+    let written = boot_folder::replace(&path, format!("{fingerprint}\n").as_bytes(), ORDINARY);
     written.map_err(|source| FolderError::Unusable { path, source })
 }
 
