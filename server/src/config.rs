@@ -335,7 +335,14 @@ impl Checked {
 /// # Errors
 /// [`ConfigError::Unreadable`].
 pub(crate) fn read_file(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
-    let read = std::fs::read_to_string(path).map(Zeroizing::new);
+    let decode = |bytes: Zeroizing<Vec<u8>>| {
+        let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+        let text = Zeroizing::new(text.into_owned());
+        let cause = "it is not UTF-8; save it in that encoding";
+        let error = || std::io::Error::new(std::io::ErrorKind::InvalidData, cause);
+        (!is_malformed).then_some(text).ok_or_else(error)
+    };
+    let read = std::fs::read(path).map(Zeroizing::new).and_then(decode);
     read.map_err(|source| ConfigError::Unreadable {
         path: path.to_owned(),
         source,

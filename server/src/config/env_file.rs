@@ -5,6 +5,7 @@
 
 use std::io;
 
+use encoding_rs::UTF_8;
 use zeroize::Zeroizing;
 
 use super::secrets::is_credential;
@@ -18,12 +19,12 @@ pub(super) struct EnvFile {
 }
 
 pub(super) fn parse(bytes: &[u8]) -> io::Result<EnvFile> {
-    let mut text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    let mut text = Zeroizing::new(UTF_8.decode(bytes).0.into_owned());
     if !text.contains('\n') {
         // Lines that end with a carriage return alone.
         text = Zeroizing::new(text.replace('\r', "\n"));
     }
-    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().collect();
+    let lines: Vec<&str> = text.lines().collect();
     let mut whole = Zeroizing::new(String::new());
     let mut at = 0;
     let mut doubts = Vec::new();
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn values_are_read_as_people_write_them() {
-        let cases: [(&[u8], &str); 12] = [
+        let cases: [(&[u8], &str); 13] = [
+            (b"\xff\xfeI\0G\0G\0Y\0_\0A\0=\0\xe9\0\r\0\n\0", "é"),
             (b" \t \n  # a comment\nIGGY_A=1\n  ", "1"),
             (b"\xc2\xa0\n  IGGY_A=1", "1"),
             (b"# a comment\rIGGY_A=2 MB\r", "2 MB"),

@@ -129,13 +129,12 @@ pub(super) fn inspect(
             Format::Auto => recognise(&head),
             chosen => chosen,
         };
-        let is_utf16 = text::is_utf16(head.get_ref());
         let whole = head.chain(input);
         match format {
-            Format::Text if is_utf16 => {
-                text::walk(BufReader::new(text::Narrowed(whole)), &mut printer)
-            }
-            Format::Text => text::walk(BufReader::new(whole), &mut printer),
+            Format::Text => text::walk(
+                BufReader::new(encoding_rs_io::DecodeReaderBytes::new(whole)),
+                &mut printer,
+            ),
             Format::Pcap => capture::walk(whole, &args.port, &mut printer),
             Format::Auto | Format::Frames => frames::walk(whole, &mut printer),
         }
@@ -160,7 +159,7 @@ fn head(input: &mut impl Read) -> io::Result<io::Cursor<Vec<u8>>> {
     Ok(io::Cursor::new(head))
 }
 
-/// A capture has its magic. UTF-8 has no zero byte, and a frame has at least 66 of them.
+/// A capture has its magic. Text has no zero character, and a frame has at least 66 zero bytes.
 fn recognise(head: &io::Cursor<Vec<u8>>) -> Format {
     let head = head.get_ref().as_slice();
     const MAGICS: [[u8; 4]; 5] = [
@@ -170,10 +169,11 @@ fn recognise(head: &io::Cursor<Vec<u8>>) -> Format {
         [0x4d, 0x3c, 0xb2, 0xa1],
         [0x0a, 0x0d, 0x0d, 0x0a],
     ];
+    // A frame's checksum can look like a byte order mark, but its reserved bytes stay zeros.
+    let (text, ..) = encoding_rs::UTF_8.decode(head);
     match head.first_chunk::<4>() {
         Some(magic) if MAGICS.contains(magic) => Format::Pcap,
-        _ if text::is_utf16(head) => Format::Text,
-        _ if head.contains(&0) => Format::Frames,
+        _ if text.contains('\0') => Format::Frames,
         _ => Format::Text,
     }
 }

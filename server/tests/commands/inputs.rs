@@ -94,7 +94,7 @@ fn a_file_in_another_form_gets_a_hint() {
     let cases: [(&str, &[u8], &str); 4] = [
         ("--key-separator ,", b"a;1\n", "it has semicolons"),
         ("--from-json", b"[\n", "`jq -c"),
-        ("--from-json", b"\xff\xfe{\0}\0", "UTF-16"),
+        ("--from-json", b"\xff\xfe{\0}", "UTF-16"),
         ("--from-json", b"{}\r{}\r", "CR alone"),
     ];
     for (flags, input, hint) in cases {
@@ -116,18 +116,44 @@ fn the_marks_of_joined_files_are_no_part_of_a_key() {
     let stored = site.run(&format!("consume s t --partition {}", partition("k")));
     assert_eq!(stored, "k,1\nk,2\nk,3\n");
 
-    let doubtful: [(&[u8], &str); 3] = [
-        (
-            b"a\xef\xbb\xbfb\nc\xef\xbb\xbfd\n",
-            "byte order mark within",
-        ),
-        (b"a\n\xff\xfeb\0\n\0", "UTF-16 from line 2"),
-        (b"a\0b\0\n\0", "UTF-16 from line 1"),
-    ];
-    for (input, warning) in doubtful {
-        let output = feed(&mut site.command("produce s t"), input);
-        let told = text(&output);
-        assert!(output.status.success(), "{told}");
-        assert_eq!(told.matches(warning).count(), 1, "{told}");
+    let unended = "a\u{feff}b\nc\u{feff}d\n";
+    let output = feed(&mut site.command("produce s t"), unended.as_bytes());
+    let told = text(&output);
+    assert!(output.status.success(), "{told}");
+    assert_eq!(told.matches("byte order mark within").count(), 1, "{told}");
+}
+
+fn utf16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    let marked = format!("\u{feff}{text}");
+    marked.encode_utf16().flat_map(bytes_of).collect()
+}
+
+#[test]
+fn lines_in_utf16_are_stored_in_utf8_and_other_bytes_unchanged() {
+    let site = Site::start(1);
+    site.run("topic create s t");
+    // U+0A0A has the byte of a newline. The long line crosses a read within a surrogate pair.
+    let lines = format!("größe \u{a0a}\r\na{0}\n{0}\n", "😀".repeat(70_000));
+    let mut expected = Vec::new();
+    for order in [u16::to_le_bytes, u16::to_be_bytes] {
+        let joined = [utf16(&lines, order), utf16("last", order)].concat();
+        site.produce("s t", joined);
+        site.produce("s t --from-json", utf16("{\"payload\":\"é\"}\r\n", order));
+        expected.extend(format!("{}last\né\n", lines.replace('\r', "")).bytes());
     }
+    let raw = utf16("a\nb", u16::to_le_bytes);
+    site.produce("s t --raw", &raw);
+    expected.extend(raw);
+    expected.push(b'\n');
+    for bytes in [&b"caf\xe9\n"[..], b"\xff", b"\xffa\n\xff\xfeb"] {
+        site.produce("s t", bytes);
+        expected.extend(bytes.trim_ascii_end());
+        expected.push(b'\n');
+    }
+    // Half of a surrogate pair.
+    let malformed = b"\xff\xfea\0\n\0\0\xd8b\0\n\0";
+    let output = feed(&mut site.command("produce s t"), malformed);
+    assert_fails(output, 1, "UTF-16");
+    expected.extend(b"a\n");
+    assert!(site.output("consume s t").stdout == expected);
 }

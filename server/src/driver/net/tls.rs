@@ -14,7 +14,7 @@ mod expiry;
 mod findings;
 mod http;
 mod lifetime;
-mod pem;
+pub(crate) mod pem;
 mod quic_server;
 mod refusal;
 mod rejoin;

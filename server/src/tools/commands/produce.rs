@@ -150,7 +150,14 @@ impl ProduceArgs {
 
 pub(in crate::tools) fn run(args: &ProduceArgs) -> Outcome<()> {
     let headers = args.headers()?;
-    let input = Input::open(args.file.as_deref())?;
+    let framing = if args.raw {
+        Framing::Whole
+    } else if args.from_json {
+        Framing::Json
+    } else {
+        Framing::Lines
+    };
+    let input = Input::open(args.file.as_deref(), framing)?;
     let cluster = args.common.connect()?;
     let topic_address = cluster.with_retries(FAILOVER_TIMEOUT, || {
         args.topic_address.resolve(&cluster, Intent::SendOrPoll)
@@ -171,13 +178,7 @@ pub(in crate::tools) fn run(args: &ProduceArgs) -> Outcome<()> {
     let pause = Pause::default();
     let has_only_copy = !input.is_file();
     let batcher = Batcher {
-        framing: if args.raw {
-            Framing::Whole
-        } else if args.from_json {
-            Framing::Json
-        } else {
-            Framing::Lines
-        },
+        framing,
         spread: spread.clone(),
         partitions: Arc::clone(&partitions),
         headers,

@@ -40,6 +40,7 @@ pub(super) fn walk(input: impl BufRead, printer: &mut Printer<impl Write>) -> io
             input.skip_until(b'\n')?;
             continue;
         }
+        // Each of several joined files may begin with a mark.
         if line.starts_with("\u{feff}".as_bytes()) {
             line.drain(..'\u{feff}'.len_utf8());
         }
@@ -146,32 +147,6 @@ impl<R: Read> Read for Recorded<'_, R> {
         let count = self.0.read(buffer)?;
         self.1.extend_from_slice(&buffer[..count]);
         Ok(count)
-    }
-}
-
-/// Whether `head` begins a text in UTF-16 with a byte order mark, as Windows PowerShell writes it.
-pub(super) fn is_utf16(head: &[u8]) -> bool {
-    // A frame's checksum can begin with the mark, but then its reserved bytes are zeros in a row.
-    matches!(head, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) && head.chunks(2).all(|it| it != [0, 0])
-}
-
-/// UTF-16 of either byte order as ASCII, which is all that hex and the syntax of JSON need.
-pub(super) struct Narrowed<R>(pub(super) R);
-
-impl<R: Read> Read for Narrowed<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut wide = Vec::new();
-        self.0
-            .by_ref()
-            .take(2 * buffer.len() as u64)
-            .read_to_end(&mut wide)?;
-        for (narrow, unit) in buffer.iter_mut().zip(wide.chunks_exact(2)) {
-            *narrow = match *unit {
-                [0, byte] | [byte, 0] if byte.is_ascii() => byte,
-                _ => b' ',
-            };
-        }
-        Ok(wide.len() / 2)
     }
 }
 

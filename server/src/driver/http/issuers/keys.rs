@@ -66,8 +66,7 @@ impl KeySet {
     /// Skips keys that are malformed, of another type or curve, or not for signatures. `None` for
     /// a text that is no key set.
     pub(super) fn parse(json: &[u8]) -> Option<Self> {
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        let set: Value = serde_json::from_slice(json).ok()?;
+        let set: Value = serde_json::from_str(&encoding_rs::UTF_8.decode(json).0).ok()?;
         let keys = set.get("keys")?.as_array()?.iter().filter_map(Key::parse);
         Some(Self(keys.take(KEYS_MAX).collect()))
     }

@@ -55,34 +55,13 @@ impl Source {
     }
 }
 
-/// Returns the text without its byte order mark, or the first line that cannot be decoded.
-/// Windows PowerShell saves the output of a command as UTF-16 with such a mark.
+/// Returns the text, or the first line that cannot be decoded.
 fn decode(bytes: &[u8]) -> Result<String, usize> {
-    let line_after = |text: &str| text.matches('\n').count() + 1;
-    let (units, unit_of): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xff, 0xfe, units @ ..] => (units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => (units, u16::from_be_bytes),
-        _ => {
-            let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-            // UTF-16 without a mark is valid UTF-8 with many zeros.
-            return match text.split_once('\0') {
-                Some((before, _)) => Err(line_after(before)),
-                None if text.len() < bytes.len() => Err(line_after(text)),
-                None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-            };
-        }
-    };
-    let pairs = units.chunks_exact(2).map(|it| unit_of([it[0], it[1]]));
-    let mut text = String::new();
-    for letter in char::decode_utf16(pairs) {
-        match letter {
-            Ok('\0') | Err(_) => return Err(line_after(&text)),
-            Ok(letter) => text.push(letter),
-        }
-    }
-    if units.len().is_multiple_of(2) {
-        Ok(text)
-    } else {
-        Err(line_after(&text))
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // TOML has no zero byte, and would name it less clearly.
+    let is_bad = |letter| letter == '\0' || is_malformed && letter == char::REPLACEMENT_CHARACTER;
+    match text.split_once(is_bad) {
+        Some((before, _)) => Err(before.matches('\n').count() + 1),
+        None => Ok(text.into_owned()),
     }
 }

@@ -15,7 +15,7 @@ use biplane_wire::{BatchBuilder, Partitioning};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::compression::{self, HEAD_BYTES};
-use super::encoding::{self, Warnings};
+use super::encoding::{self, Decoded};
 use super::ignored_fields::IgnoredFields;
 use super::outage::Pause;
 use super::record::Record;
@@ -35,14 +35,14 @@ const KEY_BYTES_MAX: usize = 255;
 const ORIGIN_SPAN_MAX: u64 = u32::MAX as u64;
 
 pub(super) struct Input {
-    reader: BufReader<File>,
+    reader: BufReader<Decoded>,
     name: String,
-    /// After a stop: how many more bytes are read.
-    left: Option<usize>,
+    /// After a stop, only the bytes that had arrived are read.
+    is_cut_off: bool,
 }
 
 impl Input {
-    pub(super) fn open(path: Option<&Path>) -> Outcome<Self> {
+    pub(super) fn open(path: Option<&Path>, framing: Framing) -> Outcome<Self> {
         let (file, name) = match path.filter(|path| *path != Path::new("-")) {
             Some(path) => (File::open(path).at(path)?, path),
             None => {
@@ -54,22 +54,29 @@ impl Input {
             }
         };
         Ok(Self {
-            reader: BufReader::with_capacity(READ_BYTES, file),
+            reader: BufReader::with_capacity(
+                READ_BYTES,
+                Decoded::new(file, framing != Framing::Whole),
+            ),
             name: name.display().to_string(),
-            left: None,
+            is_cut_off: false,
         })
+    }
+
+    fn file(&self) -> &File {
+        self.reader.get_ref().file.get_ref()
     }
 
     /// Whether its bytes stay where they are, so that another run can read them again.
     pub(super) fn is_file(&self) -> bool {
-        let metadata = self.reader.get_ref().metadata();
+        let metadata = self.file().metadata();
         metadata.is_ok_and(|metadata| metadata.is_file())
     }
 
     /// Whether a read would return within `limit`.
     fn is_ready(&self, limit: impl FnOnce() -> Duration) -> bool {
-        !self.reader.buffer().is_empty() || {
-            let mut asked = [PollFd::new(self.reader.get_ref(), PollFlags::IN)];
+        !self.reader.buffer().is_empty() || self.reader.get_ref().is_done() || {
+            let mut asked = [PollFd::new(self.file(), PollFlags::IN)];
             poll(&mut asked, Timespec::try_from(limit()).ok().as_ref()).is_ok_and(|count| count > 0)
         }
     }
@@ -77,12 +84,19 @@ impl Input {
     /// Limits the input to the bytes that have arrived, which would be lost with this process.
     /// Those of a file stay where they are.
     fn cut_off(&mut self) {
-        if self.left.is_none() {
-            let file = self.reader.get_ref();
-            let waiting = rustix::io::ioctl_fionread(file).unwrap_or(0) as usize;
-            let arrived = self.reader.buffer().len() + waiting;
-            self.left = Some(if self.is_file() { 0 } else { arrived });
+        if !std::mem::replace(&mut self.is_cut_off, true) {
+            let mut waiting = rustix::io::ioctl_fionread(self.file()).unwrap_or(0);
+            if self.is_file() {
+                self.reader.consume(self.reader.buffer().len());
+                waiting = 0;
+            }
+            self.reader.get_mut().file.set_limit(waiting);
         }
+    }
+
+    /// Whether all that had arrived at a stop has been read.
+    fn is_exhausted(&self) -> bool {
+        self.reader.buffer().is_empty() && self.reader.get_ref().file.limit() == 0
     }
 
     /// Fails if compressed data begins with the line that was just read.
@@ -124,7 +138,6 @@ impl Input {
             taken => taken.map_err(|error| format!("cannot read {}: {error}", self.name))?,
         };
         self.reader.consume(taken);
-        self.left = self.left.map(|left| left.saturating_sub(taken));
         Ok(match framing {
             _ if taken == 0 => Reached::InputEnd,
             Framing::Lines | Framing::Json if message.ends_with(b"\n") => Reached::LineEnd,
@@ -285,7 +298,7 @@ impl Batcher {
     /// Sends all chunks to `built`. At an invalid line or a stop, it sends the chunks before that,
     /// and then the error.
     pub(super) fn run(&self, mut input: Input, built: &SyncSender<Outcome<Chunk>>) {
-        if input.reader.get_ref().is_terminal() {
+        if input.file().is_terminal() {
             eprintln!("Type the messages, one a line; Ctrl-D ends.");
         }
         let outcome = random().and_then(|chance| {
@@ -319,7 +332,7 @@ impl Batcher {
             if self.stop.has_come() {
                 input.cut_off();
             }
-            if input.left == Some(0) {
+            if input.is_exhausted() {
                 return Err(STOPPED.into());
             }
             let rest = || match open.chunk.messages {
@@ -327,7 +340,7 @@ impl Batcher {
                 _ => self.linger.saturating_sub(open.began.0.elapsed()),
             };
             let is_ready = input.is_ready(|| rest().min(CHECK_PERIOD));
-            if is_ready && self.pause.is_set() && input.left.is_none() {
+            if is_ready && self.pause.is_set() && !input.is_cut_off {
                 std::thread::sleep(CHECK_PERIOD);
             } else if is_ready {
                 return Ok(());
@@ -339,7 +352,7 @@ impl Batcher {
 
     fn read_all(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
         let mut message = Vec::new();
-        let mut warnings = Warnings::default();
+        let mut has_warned_of_mark = false;
         let has_lines = self.framing != Framing::Whole;
         loop {
             self.wait_for(input, open)?;
@@ -376,11 +389,8 @@ impl Batcher {
                 Reached::InputEnd => open.begin_unended()?,
                 Reached::LineEnd => {}
             }
-            if has_lines {
-                warnings.check_utf16(payload, line);
-            }
-            if self.framing == Framing::Lines {
-                warnings.check_marks(payload, line);
+            if self.framing == Framing::Lines && !has_warned_of_mark {
+                has_warned_of_mark = encoding::warn_of_mark(payload, line);
             }
             self.add(payload, line, open)?;
             if reached == Reached::InputEnd {

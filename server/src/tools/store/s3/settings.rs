@@ -13,7 +13,7 @@ use ureq::config::ConfigBuilder;
 use ureq::http::Uri;
 use ureq::typestate::AgentScope;
 
-use crate::driver::net::fetch;
+use crate::driver::net::{fetch, tls};
 use crate::tools::files::At as _;
 use crate::tools::store::{StoreError, TRANSFERS};
 
@@ -213,8 +213,7 @@ impl Authorities {
         };
         let pem = fs::read(&path).at(&path);
         let pem = pem.map_err(|error| wrong(format!("AWS_CA_BUNDLE: {error}")))?;
-        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem)
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(&tls::pem::plain(&pem))
             .map_while(Result::ok)
             .collect();
         if certificates.is_empty() {
