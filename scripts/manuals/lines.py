@@ -1,8 +1,9 @@
 """Runs the command lines of the manuals since 0.2.0, and checks exit codes and JSON fields.
 
-Scripts rely on these lines, so a release adds its own and changes none. Hosts and paths become
-loopback ports and a temporary folder, https:// becomes http://, and loads are cut short. The lines
-for systemd, Kubernetes and S3 are left to check-deploy, check-chart and check-s3.
+Scripts rely on these lines, so a release adds its own. A line may change or go if the last
+release's manual no longer shows it, or with an upgrade step. Hosts and paths become loopback ports
+and a temporary folder, https:// becomes http://, and loads are cut short. The lines for systemd,
+Kubernetes and S3 are left to check-deploy, check-chart and check-s3.
 procedures.py and setups.py take their lines from the present pages.
 """
 
