@@ -9,7 +9,6 @@
 //! node learns that from its peers' reports, which the core reads before it takes any message.
 
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
@@ -61,7 +60,7 @@ struct State {
 pub(super) struct Watched {
     state: Arc<State>,
     check_results: Sender<bool>,
-    memory: AssertUnwindSafe<Arc<dyn Recycler>>,
+    memory: Arc<dyn Recycler>,
 }
 
 /// Whether committed messages decrypt. It ends with the cipher.
@@ -92,7 +91,7 @@ impl Watched {
         let watched = Self {
             state: Arc::clone(&state),
             check_results: sender,
-            memory: AssertUnwindSafe(memory),
+            memory,
         };
         (
             Arc::new(watched),
