@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t biplane .
 #
 # Podman keeps the health check only with `--format docker`. Other base images must be like Debian.
-ARG BUILD_IMAGE=rust:1.95-slim-trixie
+ARG BUILD_IMAGE=rust:1.100-slim-trixie
 ARG RUNTIME_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build

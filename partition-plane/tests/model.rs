@@ -376,7 +376,7 @@ fn read_log(bytes: &[u8], start: u64) -> Vec<FoundBatch> {
 fn check_index(bytes: &[u8], batches: &[FoundBatch]) {
     assert_eq!(bytes.len() % 24, 0);
     let mut last = None;
-    for entry in bytes.chunks_exact(24) {
+    for entry in bytes.as_chunks::<24>().0 {
         let named = (number(entry, 0), number(entry, 8), number(entry, 16));
         let is_there = batches
             .iter()

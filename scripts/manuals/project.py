@@ -42,13 +42,20 @@ def library_flags(manifest: str) -> list[str]:
     """
     build = "cargo test --workspace --locked --test server --no-run"
     printed = run_tool([*build.split(), "--message-format=json-render-diagnostics"], ROOT)
+    messages = [json.loads(line) for line in printed.splitlines()]
     libraries = [
         (message["target"]["name"], message["package_id"], len(message["features"]), Path(file))
-        for message in map(json.loads, printed.splitlines())
+        for message in messages
         for file in message.get("filenames", [])
         if file.endswith(".rlib")
     ]
-    flags = []
+    folders = {
+        Path(file).parent
+        for message in messages
+        if message["reason"] == "compiler-artifact"
+        for file in message["filenames"]
+    }
+    flags = [f"-Ldependency={folder}" for folder in folders]
     for name, wanted in re.findall(r"(?m)^(\S+) = (.*)", manifest.partition("[dependencies]")[2]):
         crate = name.replace("-", "_")
         version = re.search(r'"=?(\d[^"]*)"', wanted)
@@ -61,7 +68,8 @@ def library_flags(manifest: str) -> list[str]:
             raise Broken(f"the tests are not built with {name} = {wanted}")
         # Cargo also builds a smaller tokio, for code that runs at compile time.
         _, file = max(builds)
-        flags += [f"--extern={crate}={file}", f"-Ldependency={file.parent}"]
+        # Cargo keeps a library's metadata out of its archive.
+        flags += [f"--extern={crate}={file}", f"--extern={crate}={file.with_suffix('.rmeta')}"]
     return flags
 
 

@@ -86,8 +86,8 @@ impl Floor {
     fn encode_state(&self, state: u64, created_revision: u64) -> [u8; FLOOR_BYTES] {
         let fields = [self.generation, created_revision, self.op.0, state];
         let mut out = [0; FLOOR_BYTES];
-        for (bytes, field) in out.chunks_exact_mut(8).zip(fields) {
-            bytes.copy_from_slice(&field.to_le_bytes());
+        for (bytes, field) in out.as_chunks_mut().0.iter_mut().zip(fields) {
+            *bytes = field.to_le_bytes();
         }
         let checksum = xxh3(&out[..32]).to_le_bytes();
         out[32..].copy_from_slice(&checksum);

@@ -90,8 +90,8 @@ pub(crate) fn committed(
 fn send_reply_body(partition: PartitionKey, base_offset: u64) -> [u8; SEND_REPLY_BYTES] {
     let mut body = [0; SEND_REPLY_BYTES];
     let words = [1, partition.stream, partition.topic, partition.partition];
-    for (field, word) in body.chunks_exact_mut(4).zip(words) {
-        field.copy_from_slice(&word.to_le_bytes());
+    for (field, word) in body.as_chunks_mut().0.iter_mut().zip(words) {
+        *field = word.to_le_bytes();
     }
     body[16..].copy_from_slice(&base_offset.to_le_bytes());
     body

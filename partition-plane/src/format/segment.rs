@@ -42,12 +42,12 @@ impl IndexEntry {
             let value = entry[at..at + 8].first_chunk::<8>();
             u64::from_le_bytes(*value.expect("eight bytes of a whole entry"))
         };
-        let read = |entry: &[u8]| Self {
+        let read = |entry: &[u8; INDEX_ENTRY_BYTES]| Self {
             offset: field(entry, 0),
             timestamp: field(entry, 8),
             position: field(entry, 16),
         };
-        bytes.chunks_exact(INDEX_ENTRY_BYTES).map(read).collect()
+        bytes.as_chunks().0.iter().map(read).collect()
     }
 }
 

@@ -261,7 +261,7 @@ impl SegmentTable {
         let (damaged, sums) = extras.split_at(extras.partition_point(|word| *word < SUM_TAG));
         let untagged = damaged.strip_suffix(&[OFFSET_FILES_EXIST_TAG]);
         let range = |words: &[u64]| (words[0] & !RUN_TAG)..(words[1] & !RUN_TAG);
-        let run = |words: &[u64]| GapRun {
+        let run = |words: &[u64; 4]| GapRun {
             bytes: range(words),
             offsets: range(&words[2..]),
         };
@@ -276,7 +276,7 @@ impl SegmentTable {
             damaged: untagged.unwrap_or(damaged).to_vec(),
             gap_runs: runs
                 .get(1..)
-                .map(|words| words.chunks_exact(4).map(run).collect()),
+                .map(|words| words.as_chunks().0.iter().map(run).collect()),
             keys: keys.iter().map(key).collect(),
             offset_files_must_exist: untagged.is_some(),
         })
@@ -390,10 +390,8 @@ pub(super) fn decode_checksummed(magic: u64, bytes: &[u8], revision: u64) -> Opt
 }
 
 fn words_after(magic: u64, body: &[u8]) -> Option<Vec<u64>> {
-    let words = body.strip_prefix(&magic.to_le_bytes())?.chunks_exact(8);
-    words
-        .map(|word| Some(u64::from_le_bytes(*word.first_chunk()?)))
-        .collect()
+    let (words, _) = body.strip_prefix(&magic.to_le_bytes())?.as_chunks();
+    Some(words.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 #[cfg(test)]

@@ -104,7 +104,7 @@ impl StagedSegment {
         let (&[sum, relation, size, own_sum], rest) = words.split_first_chunk()?;
         let (summary, runs) = rest.split_at_checked(SUMMARY_WORDS)?;
         let own = Prefix { size, sum: own_sum };
-        let run = |words: &[u64]| GapRun {
+        let run = |words: &[u64; 4]| GapRun {
             bytes: words[0]..words[1],
             offsets: words[2]..words[3],
         };
@@ -116,7 +116,7 @@ impl StagedSegment {
                 1 => RelationToLocal::Continues(own),
                 _ => RelationToLocal::Contradicts(own),
             },
-            gap_runs: runs.chunks_exact(4).map(run).collect(),
+            gap_runs: runs.as_chunks().0.iter().map(run).collect(),
         };
         Some((staged, remaining))
     }

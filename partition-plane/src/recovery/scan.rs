@@ -129,6 +129,10 @@ pub(super) fn looks_unwritten(
     Ok(
         is_at_end && batch::verify_first(&found) == Err(BatchError::Incomplete)
             || is_blank(head)
-            || rest.chunks_exact(SECTOR as usize).any(is_blank),
+            || rest
+                .as_chunks::<{ SECTOR as usize }>()
+                .0
+                .iter()
+                .any(|sector| is_blank(sector)),
     )
 }

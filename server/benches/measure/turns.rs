@@ -24,7 +24,7 @@ pub(crate) struct Common {
     /// Give NATS JetStream turns in the rows that it can run
     #[arg(long, global = true)]
     nats: bool,
-    /// Give Apache Kafka turns in the rows that it can run; needs Java 17 or later, and Maven
+    /// Give Apache Kafka turns in the rows that it can run; needs Java 25 and Maven
     #[arg(long, global = true)]
     kafka: bool,
     /// Turns of each server in a row; each measurement has its own default

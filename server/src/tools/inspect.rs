@@ -80,7 +80,6 @@ pub(super) enum InspectError {
 
 /// Runs the command on the standard streams: lines to standard output, the count of frames to
 /// standard error.
-#[must_use]
 pub(super) fn run(args: &InspectArgs) -> ExitCode {
     let output = BufWriter::new(io::stdout().lock());
     match inspect_path(args, output) {

@@ -224,7 +224,7 @@ fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
 #[test]
 fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
     let nodes = Start::default().ready();
-    let mut system = sysinfo::System::new();
+    let mut system = sysinfo::System::new().unwrap();
     system.refresh_memory();
     let budget = nodes.all[0].limit("memory", "");
     assert!((64 * MIB..=system.total_memory() / 2).contains(&budget));

@@ -8,7 +8,7 @@ links stay whole.
 
     cargo build -p biplane-server --bin biplane
     cargo build -p biplane-server --bench measure
-    sudo server/tests/netns/run.py --biplane target/debug/biplane --load target/debug/deps/measure-HASH
+    sudo server/tests/netns/run.py --biplane target/debug/biplane --load PATH/measure-HASH
 
 What must hold: while one link is bad the cluster serves; once the network is whole again, service is
 back within twice the heartbeat timeout; in the end every node holds everything acknowledged.

@@ -44,7 +44,7 @@ impl Record {
 async fn produce(client: IggyClient, record: Arc<Mutex<Record>>) {
     let producer = client.producer("s", "t").unwrap().build();
     producer.init().await.unwrap();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         record.lock().unwrap().sending = number;
         let message = IggyMessage::builder().payload(number.to_string().into());
         if producer.send_one(message.build().unwrap()).await.is_ok() {

@@ -6,7 +6,7 @@ use std::path::Path;
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 fn look<T>(pid: u32, of: impl FnOnce(&sysinfo::Process) -> T) -> T {
-    let (mut system, pid) = (System::new(), Pid::from_u32(pid));
+    let (mut system, pid) = (System::new().unwrap(), Pid::from_u32(pid));
     let what = ProcessRefreshKind::nothing().with_cpu();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, what);
     of(system.process(pid).expect("the process runs"))

@@ -30,7 +30,8 @@ const REPLICATED: &str = "streams/0/topics/0/partitions/0/";
 /// `cargo test --workspace` builds the server beside this test.
 fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
-    let built = test.ancestors().nth(2).expect("a profile").join("biplane");
+    // This test is PROFILE/build/PACKAGE/HASH/out/NAME.
+    let built = test.ancestors().nth(5).expect("a profile").join("biplane");
     std::env::var_os("BIPLANE_TEST_PROGRAM").map_or(built, PathBuf::from)
 }
 

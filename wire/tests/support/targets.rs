@@ -329,7 +329,12 @@ pub(crate) fn suffix(bytes: &[u8]) {
     let head = u64::from(head);
     let mut bytes = rest.to_vec();
     if flags & 1 != 0 {
-        for (index, entry) in bytes.chunks_exact_mut(HEADER_SIZE).enumerate() {
+        for (index, entry) in bytes
+            .as_chunks_mut::<HEADER_SIZE>()
+            .0
+            .iter_mut()
+            .enumerate()
+        {
             let op = head.wrapping_sub(index as u64);
             entry[60] = 6;
             entry[176..184].copy_from_slice(&op.to_le_bytes());

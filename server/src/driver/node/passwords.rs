@@ -8,8 +8,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
-use argon2::{Argon2, Params};
+use argon2::{Argon2, Params, PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use crossbeam::channel;
 
 use crate::core::{Input, Job, JobResult};
@@ -30,7 +29,6 @@ const NICENESS: i32 = 10;
 const THREADS: usize = 2;
 /// A thread keeps the memory of a hash for this long, so that a burst of logins reuses it.
 const LINGER: Duration = Duration::from_millis(500);
-const SALT_LENGTH: usize = 16;
 /// Verified when a user does not exist, so that the answer takes as long. No password has it.
 const DUMMY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA\
     $AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
@@ -154,12 +152,7 @@ fn verify(phc: &str, password: &str) -> bool {
 
 /// An Argon2id PHC string with a random salt; `None` when the system has no randomness.
 pub(crate) fn hash(password: &str) -> Option<String> {
-    let mut salt = [0; SALT_LENGTH];
-    getrandom::fill(&mut salt).ok()?;
-    let salt = SaltString::encode_b64(&salt).ok()?;
-    let hash = Argon2::default()
-        .hash_password(password.as_bytes(), &salt)
-        .ok()?;
+    let hash = Argon2::default().hash_password(password.as_bytes()).ok()?;
     Some(hash.to_string())
 }
 

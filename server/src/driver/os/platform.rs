@@ -16,6 +16,11 @@ pub(crate) use linux::*;
 #[cfg(any(not(target_os = "linux"), biplane_portable))]
 pub(crate) use portable::*;
 
+/// A view of the machine that has sampled nothing yet.
+pub(crate) fn empty_system() -> sysinfo::System {
+    sysinfo::System::new().expect("sysinfo supports every system that the server builds for")
+}
+
 /// The memory of a host or a container, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory {
@@ -27,7 +32,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// What this process may use: the host's memory, or less in a container.
     pub(crate) fn of_process() -> Self {
-        let mut system = sysinfo::System::new();
+        let mut system = empty_system();
         system.refresh_memory_specifics(sysinfo::MemoryRefreshKind::nothing().with_ram());
         let host = Self {
             total: system.total_memory(),

@@ -5,6 +5,8 @@ use std::io;
 use serde::Serialize;
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
+use crate::driver::os::platform::empty_system;
+
 /// What a process has used so far.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
@@ -88,7 +90,7 @@ pub(super) fn kill(pid: u32) -> io::Result<()> {
 }
 
 fn sample_processes(processes: ProcessesToUpdate<'_>) -> System {
-    let mut system = System::new();
+    let mut system = empty_system();
     let what = ProcessRefreshKind::nothing().with_cpu().with_memory();
     system.refresh_processes_specifics(processes, true, what);
     system

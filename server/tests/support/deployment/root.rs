@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use argon2::password_hash::{PasswordHasher as _, SaltString};
-use argon2::{Argon2, Params};
+use argon2::{Argon2, Params, PasswordHasher as _};
 
 use crate::support::{PASSWORD, USER};
 
@@ -31,8 +30,8 @@ impl Default for RootHash {
 /// Stores the root user in the folder `data`. As on real nodes, each needs a `salt` of its own.
 pub(super) fn store_cheap(data: &Path, salt: u16) {
     let cost = Params::new(Params::MIN_M_COST, 1, 1, None).expect("the least cost");
-    let salt = SaltString::encode_b64(&u128::from(salt).to_le_bytes()).expect("a salt");
-    let hash = Argon2::from(cost).hash_password(PASSWORD.as_bytes(), &salt);
+    let salt = u128::from(salt).to_le_bytes();
+    let hash = Argon2::from(cost).hash_password_with_salt(PASSWORD.as_bytes(), &salt);
     let text = format!("{USER}\n{}\n", hash.expect("a hash"));
     fs::create_dir_all(data.join("metadata")).expect("the data folder");
     fs::write(data.join("metadata/root.user"), text).expect("the root user's file");

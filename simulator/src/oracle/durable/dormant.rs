@@ -44,7 +44,7 @@ fn read(bytes: &[u8], magic: &[u8]) -> BTreeMap<u64, DurableViews> {
         if rest.len() < end + 8 || xxh3(&rest[..end]) != u64_at(rest, end) {
             break;
         }
-        for entry in rest[HEAD..end].chunks_exact(ENTRY) {
+        for entry in rest[HEAD..end].as_chunks::<ENTRY>().0 {
             let views = DurableViews {
                 view: View(u32_at(entry, 16)),
                 log_view: View(u32_at(entry, 20)),

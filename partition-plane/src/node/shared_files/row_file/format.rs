@@ -130,7 +130,7 @@ pub(super) fn decode<R: Row>(
         if number != batch {
             return Err(damaged);
         }
-        for entry in entries.chunks_exact(ENTRY_BYTES) {
+        for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
             change(entry).ok_or(damaged.clone())?.apply(&mut rows);
         }
         at += HEADER_BYTES + entries.len() + CHECKSUM_BYTES;

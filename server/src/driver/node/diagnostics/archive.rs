@@ -168,8 +168,6 @@ fn files(folder: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
-
     use super::*;
 
     #[test]

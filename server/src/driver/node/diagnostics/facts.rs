@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use crate::core::HostFacts;
-use crate::driver::os::platform::Memory;
+use crate::driver::os::platform::{Memory, empty_system};
 
 /// Keeps the earlier samples from which CPU usage is computed.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn new(folder: PathBuf) -> Self {
         let mut host = Self {
-            system: System::new(),
+            system: empty_system(),
             folder,
         };
         // CPU usage is measured between two refreshes, so take the first one now.
@@ -47,7 +47,7 @@ impl Host {
             total_memory_bytes: memory.total,
             available_memory_bytes: memory.available,
             hostname: System::host_name().unwrap_or_default(),
-            os_name: System::name().unwrap_or_else(|| std::env::consts::OS.to_owned()),
+            os_name: System::name().unwrap_or_else(|_| std::env::consts::OS.to_owned()),
             os_version: System::os_version().unwrap_or_default(),
             kernel_version: System::kernel_version().unwrap_or_default(),
             ..HostFacts::default()

@@ -149,7 +149,7 @@ pub(crate) fn memory_limit() -> Option<super::Memory> {
 }
 
 pub(crate) fn resident_memory() -> Option<usize> {
-    static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new()));
+    static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(super::empty_system()));
     let own = sysinfo::get_current_pid().ok()?;
     let wanted = ProcessRefreshKind::nothing().without_tasks().with_memory();
     let mut system = SYSTEM.lock();

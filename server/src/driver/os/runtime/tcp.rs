@@ -206,7 +206,6 @@ impl AsyncWrite for TcpStream {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
     use std::time::Duration;
 
     use futures::AsyncReadExt as _;

@@ -274,7 +274,7 @@ impl PartitionCopy {
         match links.reader.pin(self.source, cx.consumer, Some(last_read)) {
             Ok(is_pinned) => {
                 cx.tally.has_pinned.fetch_or(is_pinned, Relaxed);
-                self.pinned = Some(last_read).filter(|_| is_pinned).or(self.pinned);
+                self.pinned = is_pinned.then_some(last_read).or(self.pinned);
                 is_pinned
             }
             Err(failure) => {
