@@ -14,6 +14,8 @@ fn check_refusals(ask: impl Fn(&str) -> Result<WebAnswer, String>) {
         );
         assert_eq!(ask(&head).unwrap().status, 431);
     }
+    let long = format!("GET /{} HTTP/1.1\r\nhost: x\r\n\r\n", "x".repeat(100_000));
+    assert_eq!(ask(&long).unwrap().status, 414);
     let login = "POST /users/login HTTP/1.1\r\nhost: x\r\ncontent-length: 20000\r\n";
     let waiting = ask(&format!("{login}expect: 100-continue\r\n\r\n"));
     assert_eq!(waiting.unwrap().status, 413, "the first answer");
@@ -38,7 +40,7 @@ fn an_oversized_head_gets_431_and_an_oversized_body_413_without_a_100() {
     assert_eq!(expecting(2_000_001, ""), 413);
     assert_eq!(expecting(12, r#"{"name":"b"}"#), 100);
     let names = ["http_head_size", "anonymous_request_size", "http_body_size"];
-    assert_eq!(names.map(|name| node.reached(name)), [2, 2, 1]);
+    assert_eq!(names.map(|name| node.reached(name)), [3, 2, 1]);
 
     let folder = TestFolder::new();
     let tls = Certificate::new(folder.path(), "node");

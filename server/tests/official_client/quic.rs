@@ -307,3 +307,14 @@ fn a_client_of_an_outdated_protocol_gets_an_error_and_loses_its_connection() {
     assert_eq!(reply, Some(vec![7, 0, 0, 0, 0, 0, 0, 0]));
     soon(quic.0.closed());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_official_client_accepts_the_generated_certificate() {
+    let (_node, port) = boot("address = \"127.0.0.1:0\"");
+    let entry = Entry(Transport::Quic, (Ipv4Addr::LOCALHOST, port).into());
+    // The client retries a failed handshake without end.
+    let connected = tokio::time::timeout(Duration::from_secs(30), entry.connect_with_defaults());
+    let client = connected.await.expect("a handshake").expect("a login");
+    client.create_stream("s").await.expect("a stream");
+    sdk::end(&client).await;
+}

@@ -65,7 +65,8 @@ impl Certificate {
     ) -> Self {
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).expect("a name");
         params.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(days);
-        let key = rcgen::KeyPair::generate().expect("a key");
+        // The official QUIC client accepts no other kind.
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let made = by.map_or_else(
             || params.self_signed(&key),
             |it| params.signed_by(&key, &it.issuer),

@@ -53,11 +53,14 @@ impl Site {
             program,
             ..Setup::new(count)
         });
-        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        // The official QUIC client accepts no other kind of key.
+        let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        let issued = params.self_signed(&signing_key).unwrap();
         let cert = nodes.folder().join("cert.pem");
         let key = nodes.folder().join("key.pem");
-        fs::write(&cert, issued.cert.pem()).unwrap();
-        fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
+        fs::write(&cert, issued.pem()).unwrap();
+        fs::write(&key, signing_key.serialize_pem()).unwrap();
         let tls = format!(
             "[tcp.tls]\nenabled = {}\ncert_file = {cert:?}\nkey_file = {key:?}\n",
             way == Way::Tls

@@ -38,9 +38,6 @@ const REFUSED_READ: u64 = 64 << 20;
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 /// Largest head of a request.
 pub(crate) const HEAD_MAX: usize = 32 * 1024;
-/// The library gives up on a larger head without an answer.
-const HEAD_TOO_LARGE: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\n\
-    connection: close\r\ncontent-length: 0\r\n\r\n";
 /// A body is in memory several times while it is served: as JSON, as a batch and as a frame.
 const BODY_COPIES: usize = 4;
 /// How long a body may wait for memory.
@@ -157,16 +154,13 @@ async fn http1<T: Transport>(
     if let Some(tunnel) = tunnel {
         return tunnel.join(stream, &on.client).await;
     }
-    let last_words = match served {
-        Ok(()) => &[],
-        Err(trillium_http::Error::HeadersTooLong) => {
-            count(&on.web.limits.counts.http_head_size);
-            HEAD_TOO_LARGE
-        }
-        Err(error) => return debug!(peer = %on.peer, %error, "an HTTP connection ended"),
-    };
+    if stream.has_refused_head() {
+        count(&on.web.limits.counts.http_head_size);
+    }
+    if let Err(error) = served {
+        return debug!(peer = %on.peer, %error, "an HTTP connection ended");
+    }
     let close = async {
-        stream.write_all(last_words).await?;
         stream.close().await?;
         // Closing a stream of the runtime only flushes it.
         on.socket.shutdown(std::net::Shutdown::Write)?;

@@ -193,14 +193,20 @@ impl Credentials {
             .map_err(|source| TlsError::Refused { key, source })
     }
 
-    /// Makes an ECDSA P-256 certificate for `names` (addresses or host names) that lives as long
-    /// as the process.
+    /// Makes a certificate for `names` (addresses or host names) that lives as long as the process.
     fn generate(names: Vec<String>) -> Result<Self, TlsError> {
-        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(names)?;
+        let signing_key = generate_key()?;
+        let cert = rcgen::CertificateParams::new(names)?.self_signed(&signing_key)?;
         let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
         Ok(Self {
             chain: vec![cert.der().clone()],
             key: key.into(),
         })
     }
+}
+
+/// Makes the key of a certificate. It is ECDSA P-256, the only kind that the official QUIC client
+/// accepts unless it validates certificates.
+pub(crate) fn generate_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -11,6 +11,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 
+use crate::driver::net::tls::generate_key;
 use crate::driver::os::clock;
 use crate::tools::connect::{Error, Outcome};
 use crate::tools::files::At as _;
@@ -60,7 +61,7 @@ fn authority_parameters(key: &KeyPair) -> Outcome<CertificateParams> {
 
 impl Authority {
     pub(super) fn generate() -> Outcome<Self> {
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = generate_key().map_err(failed)?;
         let signed = authority_parameters(&key)?.self_signed(&key);
         let certificate = signed.map_err(failed)?.pem();
         Ok(Self { key, certificate })
@@ -103,7 +104,7 @@ impl Authority {
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         leaf.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(authority_parameters(&self.key)?, &self.key);
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = generate_key().map_err(failed)?;
         Ok(Leaf {
             certificate: leaf.signed_by(&key, &issuer).map_err(failed)?.pem(),
             key: key.serialize_pem(),

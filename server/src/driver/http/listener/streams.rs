@@ -4,6 +4,7 @@ use std::future::Future;
 use std::io::{self, Read as _};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -50,8 +51,9 @@ impl AsyncRead for Counted {
 
 /// A stream that fails when nothing moves on it for too long.
 pub(super) struct IdleTimeout<T> {
-    /// Shared, so that the listener can still answer when the HTTP library has given up.
+    /// Shared, so that the listener can close or tunnel it when the HTTP library is done.
     stream: Arc<Mutex<T>>,
+    has_refused_head: Arc<AtomicBool>,
     /// The lock is never taken. It only makes the timer `Sync`.
     timer: Option<Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>>,
 }
@@ -60,6 +62,7 @@ impl<T> IdleTimeout<T> {
     pub(super) fn new(stream: T) -> Self {
         Self {
             stream: Arc::new(Mutex::new(stream)),
+            has_refused_head: Arc::default(),
             timer: None,
         }
     }
@@ -68,8 +71,15 @@ impl<T> IdleTimeout<T> {
     pub(super) fn share(&self) -> Self {
         Self {
             stream: Arc::clone(&self.stream),
+            has_refused_head: Arc::clone(&self.has_refused_head),
             timer: None,
         }
+    }
+
+    /// Whether a request's head was too large. The HTTP library answers that by itself and reports
+    /// nothing, so only the status line that it writes shows it.
+    pub(super) fn has_refused_head(&self) -> bool {
+        self.has_refused_head.load(Ordering::Relaxed)
     }
 
     /// Returns the result, or an error once it has been pending for too long.
@@ -111,6 +121,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if let Some(b"HTTP/1.1 414" | b"HTTP/1.1 431") = bytes.first_chunk() {
+            self.has_refused_head.store(true, Ordering::Relaxed);
+        }
         let polled = Pin::new(&mut *self.stream.lock()).poll_write(context, bytes);
         self.within(context, polled)
     }
