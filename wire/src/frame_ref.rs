@@ -9,7 +9,7 @@ use crate::error::{DecodeError, Refusal};
 use crate::header::{GenericHeader, Header};
 
 /// A whole frame that passed the generic check: its size field is its length and its command
-/// byte is defined. The borrowed counterpart of [`Message`].
+/// byte is defined. The borrowed counterpart of [`crate::Message`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FrameRef<'a> {
     bytes: &'a [u8],
