@@ -106,7 +106,7 @@ pub(crate) struct Group {
     transfer: Transfer,
     /// The serving side of state transfer.
     offers: Offers,
-    /// The checks for following a primary that runs an older release or Apache Iggy.
+    /// The checks for following a primary that runs Apache Iggy.
     older_primary: OlderPrimaryQuery,
     /// The committed ops that the next view must contain, to detect divergence.
     divergence_detector: DivergenceDetector,

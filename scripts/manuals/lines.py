@@ -1,4 +1,4 @@
-"""Runs the command lines of the manuals since 0.2.0, and checks exit codes and JSON fields.
+"""Runs the command lines of the last release's manual, and checks exit codes and JSON fields.
 
 Scripts rely on these lines, so a release adds its own. A line may change or go if the last
 release's manual no longer shows it, or with an upgrade step. Hosts and paths become loopback ports
@@ -96,13 +96,6 @@ def getting_started(box: Sandbox) -> None:
     box.prints("biplane consume shop orders", "hello\n")
     send_and_rewind(box)
     box.start("biplane status --watch").says("primary")
-
-
-def held_level(box: Sandbox) -> None:
-    """An upgrade from 0.2.0 keeps its way back like this."""
-    box.variables["IGGY_NODE_FEATURE_LEVEL_MAX"] = "1"
-    single_node(box)
-    send_and_rewind(box)
 
 
 def configuration(box: Sandbox) -> None:
@@ -490,7 +483,6 @@ def performance(box: Sandbox) -> None:
 
 CHAPTERS = [
     getting_started,
-    held_level,
     configuration,
     messages,
     retention,

@@ -61,7 +61,7 @@ pub(crate) use front::Front;
 pub(crate) use key_variables::KeyVariables;
 pub use problem::{Place, Problem};
 pub(crate) use relative_files::CONFIG_DIR;
-pub(crate) use resources::MEMORY_BUDGET_MIN;
+pub(crate) use resources::{MEMORY_BUDGET_MIN, PREVIOUS_RELEASE_LEVEL};
 pub(crate) use secrets::{HIDDEN, without_credentials};
 pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,

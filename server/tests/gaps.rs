@@ -9,7 +9,6 @@ use iggy::prelude::{IggyClient, PollingStrategy};
 use crate::backup::site::{Content, STREAM, Site, TOPICS, files, messages, program, succeeds};
 use crate::operations::first_boot::WAITS_FOR_ALL;
 use crate::support::deployment::LIMIT;
-use crate::support::server::old_program;
 use crate::support::wait_until;
 use crate::support::ways::{self, Entry, Transport};
 
@@ -95,28 +94,6 @@ fn counts_transfers_and_backups_know_a_gap_and_it_takes_no_space() {
         let stored = files(&site.cluster.data(2).join("streams/0/topics/1"));
         assert!(stored.values().map(Vec::len).sum::<usize>() < 1 << 20);
     }
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn a_gap_reaches_an_older_peer_and_none_is_made_beside_it() {
-    let old = old_program();
-    let (mut site, content) = with_gaps();
-    site.cluster.stop_all();
-    site.cluster.wipe(2);
-    site.cluster.install(2, &old);
-    site.start();
-    let before = offsets(&content);
-    wait_until("the messages at the older node", LIMIT, || {
-        let found = offsets(&site.content(2));
-        (found == before).then_some(()).ok_or(format!("{found:?}"))
-    });
-    site.send(PLACE, 5, 10);
-    kill_all_and_start(&mut site);
-    site.send(PLACE, 1, 10);
-    let primary = site.cluster.primary();
-    let last = offsets(&site.content(primary)).pop().unwrap();
-    assert!(last <= before[before.len() - 1] + 6, "{last}");
 }
 
 /// Loses ten messages in a kill of all running nodes, and sends one more after `restart`.

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use biplane_wire::request::CreateStream;
 use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, ReplicaId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::backup::Status;
-use self::node::OlderPeer;
-use crate::backup::site::{STREAM, Site};
+use self::node::{OlderPeer, State};
+use crate::backup::site::{STREAM, Site, assert_says};
 use crate::support::deployment::{LIMIT, SECRET};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
@@ -25,8 +25,8 @@ fn partition() -> GroupId {
     GroupId::partition(0, 0, 0).unwrap()
 }
 
-/// Starts the nodes under node 0, replaces the last by the older peer, and creates a partition.
-fn start(site: &mut Site, durability: &str) -> OlderPeer {
+/// Starts the nodes under node 0, replaces the last by the mock, and creates a stream.
+fn replace_last(site: &mut Site, state: State) -> OlderPeer {
     let last = site.cluster.len() - 1;
     site.cluster.set_all("IGGY_CLUSTER_AUTH_ENABLED", "false");
     // Without the cluster's secret each node would sign tokens with a key of its own.
@@ -46,8 +46,15 @@ fn start(site: &mut Site, durability: &str) -> OlderPeer {
         site.cluster.wait_all_ready();
     }
     site.cluster.kill(&[last]);
-    let peer = OlderPeer::start(site.cluster.ports(last).replica.address, last as u8 + 1);
+    let address = site.cluster.ports(last).replica.address;
+    let peer = OlderPeer::start(address, last as u8 + 1, state);
     site.call("POST", "/streams", json!({ "name": STREAM }));
+    peer
+}
+
+/// Does so with a peer that behaves as Apache Iggy, and creates a partition.
+fn start(site: &mut Site, durability: &str) -> OlderPeer {
+    let peer = replace_last(site, State::default());
     let topic = json!({
         "name": PLACE.0, "partitions_count": 1, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0, "options": { "durability": durability },
@@ -63,6 +70,24 @@ fn start(site: &mut Site, durability: &str) -> OlderPeer {
         (applied > Some(0)).then_some(()).ok_or(String::new())
     });
     peer
+}
+
+/// The request for a topic that a cluster refuses below feature level 3.
+pub(crate) fn topic_of_level_3() -> Value {
+    json!({ "name": "fixed", "partitions_count": 1, "partition_resize_policy": "fixed" })
+}
+
+#[test]
+fn beside_a_peer_of_0_6_0_a_node_says_what_to_do_and_keeps_the_features_of_that_release() {
+    let mut site = Site::new(3);
+    let _peer = replace_last(&mut site, State::reporting(4));
+    let log = site.cluster.wait("the warning", |cluster| {
+        let log = cluster.log(0);
+        let is_warned = log.contains("replica 2 runs Biplane 0.6.0 or older");
+        is_warned.then(|| log.clone()).ok_or(log)
+    });
+    assert_says(&log, "or upgrade all nodes to 0.7.0 first");
+    site.post_topic(&topic_of_level_3());
 }
 
 fn asks_for_the_state_after_missing(batches: usize, bytes: usize, budget: &str) {

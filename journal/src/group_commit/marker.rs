@@ -21,8 +21,8 @@ pub(super) enum Marker {
 }
 
 impl GroupCommit {
-    /// Whether the machine records that its redo files exist. Builds up to 0.5.0 would remove the
-    /// files and leave that record, so a host allows it only once it cannot go back to one.
+    /// Whether the machine records that its redo files exist. A host allows it only once no build
+    /// without such records can open the folder.
     pub fn set_file_records(&mut self, is_allowed: bool) {
         self.has_file_records = is_allowed;
     }

@@ -3,8 +3,8 @@
 //!
 //! An empty node that finds a log at a peer must assume that it has lost its own, and then cannot
 //! vote. So the first primary appends nothing until enough nodes are members to elect its
-//! successor. An older release does not wait, and so can leave a cluster with too few members for
-//! an election. That is an *interrupted* first boot, which the first primary resumes with its log.
+//! successor. Apache Iggy does not wait, and so can leave a cluster with too few members for an
+//! election. That is an *interrupted* first boot, which the first primary resumes with its log.
 
 use biplane_vsr::{Membership, Quorums, Replica, ReplicaSet, Standing};
 use biplane_wire::{Op, ReplicaId, View};

@@ -3,9 +3,8 @@
 //!
 //! `metadata/recovering` exists from before the first write of the node's metadata replica until
 //! the replica is refilled. It contains `state` if only the snapshot was lost, and is normally
-//! empty otherwise. Older builds treat both as a lost disk. After the refill, `metadata/refilled`
-//! has the topology revision up to which the node may have run partitions before the loss: 8 bytes,
-//! little-endian, and their XXH3.
+//! empty otherwise. After the refill, `metadata/refilled` has the topology revision up to which the
+//! node may have run partitions before the loss: 8 bytes, little-endian, and their XXH3.
 //!
 //! In a *first boot by majority*, a majority of empty nodes forms a new cluster without the absent
 //! ones. The mark then lists the peers that this node saw empty, with a bit for each, in the format

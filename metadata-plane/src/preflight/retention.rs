@@ -5,7 +5,7 @@
 //!
 //! The option travels in the prepare. The replicated form of a topic's creation
 //! (`CreateTopicWithAssignments`) has it among the `derived` options, which the primary adds to the
-//! client's. Replicas of older releases store unknown options and ignore them.
+//! client's. Replicas of Apache Iggy store unknown options and ignore them.
 
 use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
 use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};

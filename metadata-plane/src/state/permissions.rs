@@ -87,7 +87,7 @@ impl<'a> Rules<'a> {
     /// Whether the `GetTopic` request is allowed. Apache Iggy's client libraries look a topic up
     /// before they send or poll, so either permission is enough. A lookup is not an `Action`,
     /// because the rules of actions decide the result of applying an op, and so must equal those of
-    /// replicas that run an older release.
+    /// replicas that run Apache Iggy or the previous release.
     pub(super) fn looks_up_topic(self, stream: u32, topic: u32) -> bool {
         self.allow(Action::Poll(stream, topic)) || self.allow(Action::Send(stream, topic))
     }

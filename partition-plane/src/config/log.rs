@@ -37,7 +37,7 @@ pub struct Log {
     pub has_prompt_retention: bool,
     /// Whether retention and `deleted_up_to` also delete messages that a consumer with a stored
     /// offset has not read. [`take_skips`](crate::PartitionPlane::take_skips) reports those. A
-    /// backup of 0.6.0 or older deletes no messages of such a log.
+    /// backup of Apache Iggy deletes no messages of such a log.
     pub has_strict_retention: bool,
     /// Whether the disk space for a whole segment is allocated when it begins, by an empty write at
     /// its end.

@@ -42,8 +42,8 @@ impl ConsumerKey {
     /// Returns the key under which a group stores a number with this meaning, or `None` if the
     /// group's id is too high.
     ///
-    /// Replicas of older releases treat every number as [`Meaning::LastRead`], so a host must store
-    /// no other meaning while the cluster has such replicas.
+    /// Replicas of Apache Iggy treat every number as [`Meaning::LastRead`], so a host must store no
+    /// other meaning while the cluster has such replicas.
     pub fn of_group(id: u32, meaning: Meaning) -> Option<Self> {
         let (base, ids) = match meaning {
             Meaning::LastRead => (0, NOTHING_READ_BASE),

@@ -1,10 +1,10 @@
 //! The wire encoding of segment repair. A replica fetches the bytes of a damaged range with the
 //! ordinary state transfer messages, and marks the request by a [`RangeRequest`] as its nonce.
 //!
-//! A peer of an older release sees an ordinary transfer, of which the requester pulls only some
-//! chunks. A replica that recognises the nonce answers at once, even as a backup, keeps no offer,
-//! and sends whole verified batches. If its own copy is damaged there, its chunk begins at a later
-//! byte than was requested.
+//! An Apache Iggy peer sees an ordinary transfer, of which the requester pulls only some chunks. A
+//! replica that recognises the nonce answers at once, even as a backup, keeps no offer, and sends
+//! whole verified batches. If its own copy is damaged there, its chunk begins at a later byte than
+//! was requested.
 //!
 //! Segments may begin at different offsets on the peer, so byte positions may not match. If the
 //! peer's list of artifacts (its *manifest*) has an entry of the kind [`SUPPORTS_OFFSET_REQUESTS`],

@@ -339,7 +339,7 @@ impl LogState {
         if stamped.base_timestamp != header.timestamp() {
             return Err("the batch timestamp differs from the prepare timestamp");
         }
-        // A primary of an older release purges without a marker.
+        // An Apache Iggy primary purges without a marker.
         let is_purged = self.has_pending_purge && stamped.base_offset == 0;
         if stamped.base_offset != self.next_offset && !is_purged {
             self.record_offset_mismatch(op, stamped.base_offset, self.next_offset);

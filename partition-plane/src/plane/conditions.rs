@@ -155,8 +155,8 @@ pub enum Coordination {
     },
 }
 
-/// The features that older replicas would misread. A host turns one off only while it has such a
-/// peer.
+/// The features that Apache Iggy or the previous release would misread. A host turns one off only
+/// while it may have such a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Features {
@@ -176,24 +176,19 @@ pub struct Features {
     /// down.
     pub segment_sums: bool,
     /// Partitions with few writes and no prepare log may [defer their
-    /// flushes](crate::RecoveryOptions::hold_ticks) through the shared tail log. Builds up to 0.4.0
-    /// do not read it, so this is off while the node may be downgraded to one.
+    /// flushes](crate::RecoveryOptions::hold_ticks) through the shared tail log.
     pub tail_log: bool,
     /// The plane records which files must exist, so that a start notices a missing or shortened
-    /// one. Builds up to 0.5.0 would leave those records stale, so this is off while the node may
-    /// be downgraded to one. Existing records stay correct after a host turns this off again.
+    /// one. Existing records stay correct after a host turns this off again.
     ///
     /// Under [`Coordination::ByHost`] it also says that a confirmed round of the read index has
     /// given the plane every committed purge. A group whose files name a later purge then lowers
     /// its purge generation, so that it does not skip the next purge.
     pub file_records: bool,
     /// On a node without peers, small writes of `persisted` topics share their syncs, if the host
-    /// has [`SharedCommits`](crate::SharedCommits). Builds up to 0.6.0 do not read its files, so
-    /// this is off while the node may be downgraded to one.
+    /// has [`SharedCommits`](crate::SharedCommits).
     pub shared_commits: bool,
     /// A plane that [compresses](crate::RecoveryOptions::compresses) may ask its host to do so.
-    /// Builds up to 0.6.0 do not read compressed segments, so this is off while the node may be
-    /// downgraded to one.
     pub compression: bool,
     /// A `persisted` log accepts batches up to
     /// [`message_bytes_max`](crate::Limits::message_bytes_max). Otherwise it refuses those above

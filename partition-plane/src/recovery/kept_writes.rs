@@ -171,8 +171,8 @@ fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     Ok(())
 }
 
-/// Plans to quarantine a damaged file. The file must leave its folder, because older releases read
-/// every file there, whatever its name.
+/// Plans to quarantine a damaged file. The file leaves its folder, which then has only files that a
+/// start can apply.
 fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     let name = format!("{}.{:016x}.fenced", file.name(), xxh3(bytes));
     plan.add_damaged(&file);

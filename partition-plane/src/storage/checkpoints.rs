@@ -98,8 +98,8 @@ impl Checkpoints {
 
     /// Returns the op that `segments.end` should record once the entries are synced, if it has
     /// changed. Nothing is recorded until the feature level allows the tail log, or records of
-    /// which files must exist. Before that, an older build may delete the checkpoints, which would
-    /// then appear to be lost.
+    /// which files must exist. Before that, the migration of an old folder may delete the
+    /// checkpoints, which would then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
         ((cx.lists_required_files || cx.has_tail_log) && op != part.manifest.checkpoint_op)

@@ -11,7 +11,7 @@
 //! The tail is copied while the group keeps running. Other writers wait only for its last bytes and
 //! for the renames. Before the renames, the old segment is *unlisted*: removed from the segment
 //! manifest. A restart takes an unlisted segment to end where the next one begins. So a crash at
-//! any step leaves a valid chain of segments, also for older builds.
+//! any step leaves a valid chain of segments.
 //!
 //! Here the *head* and the *tail* are the messages before and after the gap batches. Only one group
 //! of a plane splits at a time: it holds the *split lock* in `cx.budgets`, which expires unless it

@@ -183,8 +183,8 @@ impl Offers {
             if lacks_jumps(part, cx) && !std::mem::replace(&mut self.has_warned_of_gap, true) {
                 tracing::warn!(
                     group = %part.id(),
-                    "a restored partition cannot refill a peer while a node runs Apache Iggy, or \
-                     a release before 0.2.0: upgrade that node"
+                    "a restored partition cannot refill a peer while a node runs Apache Iggy: \
+                     upgrade that node"
                 );
             }
         }

@@ -32,11 +32,10 @@ impl KeyVariables {
         format!("{COMMENT} [{}]\n", self.0.join(", "))
     }
 
-    /// Reads the names from the text of a configuration. A node of 0.5.0 or older wrote no comment,
-    /// so it may have any of the variables.
+    /// Reads the names from the text of a configuration.
     pub(crate) fn from_comment(text: &str) -> Self {
         let comment = text.lines().find_map(|line| line.strip_prefix(COMMENT));
-        Self::matching(|name| comment.is_none_or(|names| names.contains(name)))
+        Self::matching(|name| comment.is_some_and(|names| names.contains(name)))
     }
 
     /// Returns the node's variables that a command with the variables `own` was probably not given.

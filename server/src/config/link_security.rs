@@ -48,11 +48,9 @@ pub(crate) fn changes(
     KEYS.into_iter()
         .zip(pairs)
         .filter(|(_, (old_value, new_value))| old_value != new_value)
-        .map(|(key, (old_value, new_value))| {
+        .map(|(key, (_, new_value))| {
             let name = variable(key);
-            // A node of 0.6.0 or older wrote no comment. Both keys are off by default, so a
-            // variable is likely only where the key is on.
-            let node_has_it = recorded.map_or(old_value, |names| names.contains(&name));
+            let node_has_it = recorded.is_some_and(|names| names.contains(&name));
             LinkChange {
                 key,
                 new_value,

@@ -6,6 +6,9 @@ use super::problem::Problems;
 /// Smallest memory budget, in bytes.
 pub(crate) const MEMORY_BUDGET_MIN: u64 = 64 << 20;
 
+/// The feature level of 0.7.0, the oldest release that a node can run beside or go back to.
+pub(crate) const PREVIOUS_RELEASE_LEVEL: u8 = 5;
+
 pub(super) fn validate(config: &Config, problems: &mut Problems) {
     let node = &config.node;
     let budget = node.memory_budget;
@@ -15,8 +18,14 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
     problems.check(has_any, "node.connections_max", "must be at least 1");
     let has_time = !node.login_timeout.0.is_zero();
     problems.check(has_time, "node.login_timeout", "must be longer than zero");
-    let is_level = node.feature_level_max != Some(0);
-    problems.check(is_level, "node.feature_level_max", "must be at least 1");
+    problems.check(
+        node.feature_level_max
+            .is_none_or(|level| level >= PREVIOUS_RELEASE_LEVEL),
+        "node.feature_level_max",
+        "must be at least 5, because a rolling upgrade and the way back need 0.7.0 at that level: \
+         upgrade all nodes to 0.7.0 first and set the key to 5, or remove the key and stop all \
+         nodes before the upgrade",
+    );
 }
 
 #[cfg(test)]
@@ -39,7 +48,7 @@ mod tests {
         for line in [
             "memory_budget = \"63 MiB\"",
             "connections_max = 0",
-            "feature_level_max = 0",
+            "feature_level_max = 4",
             "login_timeout = \"0s\"",
         ] {
             let error = node(line).unwrap_err().to_string();

@@ -361,8 +361,8 @@ const CORE: &[Key] = &[
         "node.feature_level_max",
         Kind::Whole(255),
         "",
-        "holds the cluster's feature level, so that nodes can go back to an older build; at least \
-         1; unset: the level rises once all nodes are upgraded",
+        "holds the cluster's feature level, so that nodes can go back to the previous release; at \
+         least 5; unset: the level rises once all nodes are upgraded",
     ),
     key(
         "message_bus.max_batch",

@@ -13,8 +13,8 @@
 //! report* with its settings and condition: on a new link, on important changes, and once in every
 //! *report interval* (1 s by default). After every tick and every report, a node derives its
 //! decisions anew from the last report of each peer. A lost report therefore only delays a
-//! decision. An *older peer*, which sends no reports, takes part in replication with few of these
-//! checks.
+//! decision. A node of Apache Iggy sends no reports, and takes part in replication with few of
+//! these checks.
 //!
 //! # The parts
 //!
@@ -371,8 +371,7 @@ impl Agreement {
         // and the record must contain that proposal when it is stored and reported.
         self.history
             .advance(&mut self.peers, &mut self.features, metadata, now, out);
-        self.features
-            .update(&mut self.peers, &mut self.condition, config, now.tick, out);
+        self.features.update(&mut self.peers, now.tick, out);
     }
 
     /// Returns what the partition planes need to know for this tick. `disk_pace` is the disk rule's
@@ -400,8 +399,7 @@ impl Agreement {
             confirmed_round: metadata.confirmed_round(),
         };
         let mut conditions = Conditions::new(own_micros, coordination);
-        self.features
-            .fill_conditions(&self.peers, self.condition, &mut conditions);
+        self.features.fill_conditions(&self.peers, &mut conditions);
         // No partition that was created after this revision has run here before this start, so
         // damage that the start found in the shared files cannot affect it.
         conditions.past_revision = metadata.past_revision();

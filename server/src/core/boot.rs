@@ -13,6 +13,7 @@
 mod folder;
 pub(crate) mod formats;
 pub(crate) mod levels;
+pub(crate) mod migrate;
 pub(crate) mod operator_commands;
 mod salvage;
 mod shared_commits;
@@ -59,9 +60,7 @@ impl Core {
         levels::check(folder.view())?;
         sync_after_unclean_stop(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
-        formats::upgrade(folder)?;
-        levels::drop_stale_records(folder)?;
-        formats::write_markers(folder)?;
+        migrate::run(folder)?;
         let nodes = setup.metadata.replica_count;
         let is_new = !has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some();
         if nodes > 1 && is_new {

@@ -12,7 +12,7 @@
 //! - `*.order`: an *order*, which is an operator's command that waits for the next start.
 //! - `disk.probe`: the target of the writes that test the disk.
 //! - `reserve.*`: the disk space and the inodes of the reserve.
-//! - `runtime/format.*`, `runtime/levels`, `roster.jumps`: empty files for upgrades and downgrades.
+//! - `runtime/format.*`, `runtime/levels`, `roster.jumps`: empty files that `boot::migrate` reads.
 //! - `stopped.cleanly`: exists from a stop that synced everything until the next start.
 //! - `roster.progress`: the counters that detect an old copy.
 //! - `partitions.view`: the view floor.

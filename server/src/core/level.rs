@@ -13,19 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use super::checked_json;
 use super::cluster_identity::ClusterIdentity;
+use crate::config::PREVIOUS_RELEASE_LEVEL;
 
 pub(super) const FILE: &str = "roster.level";
 
-/// A feature level. Level 0 stands for Apache Iggy and for all releases before 0.2.0.
+/// A feature level. Level 0 stands for Apache Iggy, which knows no levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Level(pub(crate) u8);
 
 impl Level {
-    /// The level of release 0.2.0. No configuration key can keep a cluster below it.
+    /// The level of every build that keeps a [`LevelRecord`].
     pub(super) const FIRST: Self = Self(1);
-    /// The level from which segments may be compressed.
-    pub(super) const COMPRESSION: Self = Self(5);
-    /// The level from which a restore may skip offsets. Older builds would try to fill that gap
+    /// The level of the oldest release that is supported as a peer.
+    pub(super) const PREVIOUS_RELEASE: Self = Self(PREVIOUS_RELEASE_LEVEL);
+    /// The level from which a restore may skip offsets. Release 0.7.0 would try to fill that gap
     /// for a node without offset jumps.
     pub(super) const RESTORE_JUMPS: Self = Self(6);
     /// The highest level that this build knows.
@@ -45,13 +46,6 @@ pub(crate) struct LevelReport {
     pub(crate) build: Level,
     /// Why the cluster's level is below the build's.
     pub(crate) obstacles: Vec<String>,
-}
-
-impl LevelReport {
-    /// Whether the stored level makes builds that read no compressed segments refuse the folder.
-    pub(crate) fn has_compression(&self) -> bool {
-        self.cluster >= Level::COMPRESSION
-    }
 }
 
 /// The build that a node was last seen with.
@@ -75,7 +69,7 @@ pub(super) struct LevelRecord {
     pub(super) identity: Option<ClusterIdentity>,
     /// This folder may be taking part in a first boot: it was created by a build that has a
     /// majority confirm the cluster's identity, and has not stored a confirmed one, so its identity
-    /// may still be replaced. The flag is not merged, and release 0.3.0 drops it.
+    /// may still be replaced. The flag is not merged.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_founding: bool,
 }
@@ -91,15 +85,10 @@ impl LevelRecord {
         }
     }
 
-    /// Stands in for the record of a build that keeps none. Of such builds, one that logs offset
-    /// jumps counts as the first level, and any other as level 0.
-    pub(super) fn of_older_build(supports_offset_jumps: bool) -> Self {
+    /// Stands in for the record of a build that keeps none, such as Apache Iggy.
+    pub(super) fn of_older_build(level: Level) -> Self {
         Self {
-            level: if supports_offset_jumps {
-                Level::FIRST
-            } else {
-                Level(0)
-            },
+            level,
             ..Self::default()
         }
     }
@@ -185,7 +174,7 @@ mod tests {
             assert_eq!(own, late);
         }
         assert!(!late.may_have_joined(ReplicaId(1)));
-        late.merge(&LevelRecord::of_older_build(true), 3);
+        late.merge(&LevelRecord::of_older_build(Level::FIRST), 3);
         assert!(late.may_have_joined(ReplicaId(1)));
         assert_eq!(late.level, Level::FIRST);
     }

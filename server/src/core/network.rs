@@ -74,10 +74,7 @@ pub(super) type OutboundLinks = BTreeMap<u8, OutboundLink>;
 /// What the reports of a connected peer have shown.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PeerLinkReport<'a> {
-    /// The longest waits among all links of the peer.
-    pub(super) waits: Waits,
-    /// The peer's links, or `None` for an older release, which does not answer bandwidth probes
-    /// either.
+    /// The peer's links, or `None` for Apache Iggy, which does not answer bandwidth probes either.
     pub(super) outbound_links: Option<&'a OutboundLinks>,
     pub(super) round_trip_micros: Option<u64>,
     pub(super) least_round_trip_micros: Option<u64>,
@@ -153,15 +150,6 @@ impl Network {
             _ => return false,
         }
         true
-    }
-
-    /// Returns the longest waits of all links, for older peers that do not read the waits of each.
-    pub(super) fn waits(&self, now: u64) -> Waits {
-        let links = self.links.values().map(|link| link.outbound(now).waits);
-        links.fold(Waits::default(), |longest, waits| Waits {
-            live: longest.live.max(waits.live),
-            catch_up: longest.catch_up.max(waits.catch_up),
-        })
     }
 
     pub(super) fn outbound_links(&self, now: u64) -> OutboundLinks {

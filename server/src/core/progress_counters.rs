@@ -4,7 +4,7 @@
 //! A running node raises its counter regularly, and syncs it before it reports it. Every node
 //! stores the highest counter that it knows of each node. A crash therefore never takes a folder
 //! below what the peers remember, but an old copy is below it. A *lapse* is a time in which a node
-//! ran an older build that has no counters.
+//! ran a build that has no counters, such as Apache Iggy.
 
 use std::collections::BTreeMap;
 

@@ -20,13 +20,13 @@ use super::source::{Foreign, Severity, Source, SourceError};
 use super::terminal::{self, Format};
 use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::operator_commands::parse_group;
-use crate::core::boot::{self, Order, OrderKind, levels};
+use crate::core::boot::{self, Order, OrderKind};
 use crate::core::monitor::group_number;
 use crate::core::root_password_reset::RootPasswordReset;
 use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::compression::names::plain_name;
-use crate::driver::storage::file_disk::{DataFolder, FileView, FolderError};
+use crate::driver::storage::file_disk::{DataFolder, FolderError};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
@@ -113,12 +113,6 @@ enum RecoverError {
         words = Foreign::CopyAfterCrash.words()
     )]
     CopyAfterCrash(String),
-    #[error(
-        "nothing was adopted: partition {0} has compressed segments, which need feature level \
-         {level}: raise the level first, or copy from a restore without partition.compress",
-        level = levels::COMPRESSION
-    )]
-    Compressed(String),
     #[error("a node is running on {}: stop it first", .0.display())]
     Running(PathBuf),
     #[error("the data folder {} does not exist: name it with --data or --config", .0.display())]
@@ -310,13 +304,6 @@ fn has_segment(folder: &Path) -> bool {
         })
 }
 
-/// Whether the partition has a compressed segment.
-fn is_compressed(root: &Path, group: GroupId) -> bool {
-    let entries = fs::read_dir(root.join(partition_folder(group)));
-    let mut names = entries.into_iter().flatten().flatten();
-    names.any(|entry| entry.file_name().to_string_lossy().ends_with(".log.zst"))
-}
-
 fn foreign_folders(location: &Location) -> Result<BTreeMap<GroupId, Foreign>, RecoverError> {
     // Reading takes a lock of its own.
     let folder = Stopped::open(location)?.folder.path().to_owned();
@@ -347,13 +334,6 @@ fn adopt(
         return Err(RecoverError::CopyAfterCrash(group_number(*group)));
     }
     let node = Stopped::open(location)?;
-    // An older build would open this folder, and take those segments for missing ones.
-    let root = node.folder.path();
-    if !levels::allows_compression(&FileView::of(root))
-        && let Some(group) = found.keys().find(|it| is_compressed(root, **it))
-    {
-        return Err(RecoverError::Compressed(group_number(*group)));
-    }
     let names = Vec::from_iter(found.keys().copied().map(group_number));
     let fields = json!({ "groups": names, "may_lose_data": after_crash.is_some() });
     if found.is_empty() {
@@ -493,8 +473,8 @@ fn root_password(location: &Location, is_given: bool) -> Result<(), RecoverError
     let lead = if node.is_single_node() {
         ""
     } else {
-        "With a node of 0.5.0 or older in the cluster, a deactivated user stays so.\n\
-         The node first takes the lead, which needs a majority. A primary of 0.4.0 or older does \
+        "With a node of Apache Iggy in the cluster, a deactivated user stays so.\n\
+         The node first takes the lead, which needs a majority. A primary of Apache Iggy does \
          not hand over:\nupgrade or stop that node.\n"
     };
     // The folder may lack the cluster's latest changes, so the status may be another by now.

@@ -173,12 +173,6 @@ enum RestoreError {
     )]
     NoSpace(PathBuf, String),
     #[error(
-        "{} has compressed segments, which need feature level {}, and node.feature_level_max is \
-         lower: raise it, or restore into an empty folder, for which a standby can be the source",
-        .0.display(), levels::COMPRESSION
-    )]
-    AboveLevel(PathBuf),
-    #[error(
         "--jumps needs feature level {}, and node.feature_level_max is lower",
         levels::RESTORE_JUMPS
     )]
@@ -271,7 +265,6 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         State::Taken => return Err(RestoreError::NotEmpty(node.data)),
         _ => target::read_record(&node.data)?,
     };
-    compression::check_level(&node, &record)?;
     jumps::check_level(&node, args)?;
     match record.whole.filter(|_| record.is_followed) {
         Some(complete) => local_finish::finish(&node, &location, complete, args),

@@ -57,7 +57,7 @@ impl Consent {
     }
 
     /// Like [`Self::require`], for an action on `seen`, the record at `path`. The record may be
-    /// renamed or altered while the question waits, and an older primary does not check the
+    /// renamed or altered while the question waits, and an Apache Iggy primary does not check the
     /// incarnation of [`Cluster::change`].
     pub(super) fn require_for(
         &self,

@@ -12,7 +12,7 @@ use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 
 const CLIENT: u128 = 77;
-const HELD: (&str, &str) = ("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+const HELD: (&str, &str) = ("BIPLANE_TEST_LEVEL_MAX", "1");
 pub(super) const ENCRYPTS: (&str, &str) = ("IGGY_ENCRYPTION_ENABLED", "true");
 pub(super) const KEY: (&str, &str) = (
     "IGGY_ENCRYPTION_KEY",

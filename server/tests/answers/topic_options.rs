@@ -14,7 +14,7 @@ use crate::support::raw_client::RawError;
 
 const CREATE: &str = "POST /streams/s/topics";
 const POLICY: &str = "partition_resize_policy";
-const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+const HOLD: &str = "BIPLANE_TEST_LEVEL_MAX";
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::compressed::{COMPRESS, ending_with};
 use super::json::{assert_has, result};
 use super::refusals::assert_private;
-use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, flip, program, succeeds};
+use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, flip, program, succeeds};
 use super::standby::{Follower, assert_equal, back_up, finish};
 use super::standby_alone::{plain_restore, standby_at};
 use super::standby_care::under;
@@ -19,7 +19,6 @@ use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 
 pub(super) const SETTING: &str = "IGGY_PARTITION_COMPRESS";
-const LEVEL_MAX: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 /// A payload of this size ends a restored segment, whatever its checksum.
 pub(super) const SEGMENT: usize = 256 << 10;
 const PLACE: (&str, u32) = (TOPICS[1], 0);
@@ -64,7 +63,6 @@ fn compressed_folders_serve_and_are_sources_before_and_after_their_start() {
     for nodes in [1, 3] {
         let mut restored = Site::new(nodes);
         for node in 0..nodes {
-            // A jump would raise the level further.
             let mut restore = compressing(restored.restore(node, &backup));
             let report = result(0, restore.args(["--jumps", "0"]));
             assert_has(&report, json!({ "compressed": true }));
@@ -72,10 +70,6 @@ fn compressed_folders_serve_and_are_sources_before_and_after_their_start() {
         let data = restored.cluster.data(0);
         assert_eq!(compressed_count(&restored), 2);
         assert_private(&data);
-        assert_says(
-            &fs::read_to_string(data.join("roster.level")).unwrap(),
-            r#""level":5"#,
-        );
         succeeds(&mut program("verify", &data));
         assert_equal(&plain_restore(&data), &plain_restore(&backup));
 
@@ -119,30 +113,6 @@ fn a_standby_takes_up_the_setting_and_keeps_its_files_without_it() {
 }
 
 #[test]
-fn a_held_feature_level_keeps_a_folder_plain_and_refuses_a_compressed_one() {
-    let (_site, backup, name) = backed_up();
-    let standby = Site::new(1);
-    let data = standby.cluster.data(0);
-    Follower::start(&standby, compressing(standby.restore(0, &backup))).wait_to_have(&name);
-    let before = files(&data);
-    for flags in [&["--follow"][..], &["--generation", &name]] {
-        let mut restore = standby.restore(0, &backup);
-        let told = ends_with(1, restore.args(flags).env(LEVEL_MAX, "4"));
-        assert_says(&told, "has compressed segments");
-    }
-    assert!(files(&data) == before, "the standby has changed");
-
-    let held = Site::new(1);
-    let told = succeeds(compressing(held.restore(0, &data)).env(LEVEL_MAX, "4"));
-    assert_says(&told, "nothing is compressed");
-    assert_eq!(compressed_count(&held), 0);
-    assert_eq!(record_format(&held.cluster.data(0)), "2");
-    let plain = Site::new(1);
-    succeeds(plain.restore(0, &backup).args(["--jumps", "0"]));
-    assert_equal(&held, &plain);
-}
-
-#[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn verify_names_any_damage_to_a_compressed_segment_and_the_follower_repairs_it() {
     let (_site, backup, name) = backed_up();
@@ -180,7 +150,7 @@ fn verify_names_any_damage_to_a_compressed_segment_and_the_follower_repairs_it()
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_compressed_partition_is_adopted_only_at_level_5() {
+fn a_compressed_partition_is_adopted() {
     const FOLDER: &str = "streams/0/topics/1/partitions/0";
     let (mut site, backup, _) = backed_up();
     let content = site.content(0);
@@ -194,10 +164,6 @@ fn a_compressed_partition_is_adopted_only_at_level_5() {
 
     let mut adopt = program("recover", "adopt".as_ref());
     adopt.arg("--data").arg(&data);
-    let (level, saved) = (data.join("roster.level"), site.path("roster.level"));
-    fs::rename(&level, &saved).unwrap();
-    assert_says(&ends_with(1, &mut adopt), "which need feature level 5");
-    fs::rename(&saved, &level).unwrap();
     succeeds(&mut adopt);
     site.start();
     site.assert_holds(&content);

@@ -1,19 +1,14 @@
 //! This build and the last release by turns on the same folders, with removals in between.
 
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::json;
 
-use super::compressed::COMPRESS;
-use super::compressed_folders::{SEGMENT, backed_up, compressing};
-use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, program, succeeds};
-use super::standby::{Follower, back_up, finish};
-use super::standby_alone::standby_at;
+use super::site::{STREAM, Site, TOPICS, program, succeeds};
+use super::standby::{Follower, back_up};
 use super::standby_care::under;
 use super::tail::create_topic;
-use crate::support::dev_cluster::text;
-use crate::support::server::{old_level, old_program, program_under_test};
+use crate::support::server::{OLD_LEVEL, old_program, program_under_test};
 
 /// Enough partitions for the tail log.
 const MANY: (&str, u32) = ("many", 20);
@@ -47,7 +42,7 @@ fn remove_and_write(site: &mut Site, round: u64) {
 fn folders_go_back_and_forth_without_a_loss_or_a_false_alarm() {
     for (nodes, is_killed) in [(1, false), (1, true), (3, false), (3, true)] {
         let mut site = Site::new(nodes);
-        let level = old_level().to_string();
+        let level = OLD_LEVEL.to_string();
         site.cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", &level);
         site.start();
         site.create_topics();
@@ -83,102 +78,6 @@ fn folders_go_back_and_forth_without_a_loss_or_a_false_alarm() {
 
 fn old(command: &Command) -> Command {
     under(Command::new(old_program()), command)
-}
-
-/// Checks that `attempts` change no file of a folder, other than those of `runtime`.
-#[track_caller]
-fn assert_leaves(folder: &Path, attempts: impl FnOnce()) {
-    let mut before = files(folder);
-    before.retain(|path, _| !path.starts_with(folder.join("runtime")));
-    attempts();
-    let after = files(folder);
-    for (path, bytes) in before {
-        assert!(after.get(&path) == Some(&bytes), "{}", path.display());
-    }
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn the_last_release_refuses_a_compressed_backup_and_opens_what_is_restored_from_it() {
-    let (mut site, backup, _) = backed_up();
-    succeeds(&mut old(&program("verify", &backup)));
-    succeeds(&mut old(&site.backup(&backup)));
-    site.send_text((TOPICS[1], 0), 1, SEGMENT);
-    succeeds(site.backup(&backup).args([COMPRESS, "--keep", "3"]));
-    let name = back_up(|| site.backup(&backup));
-    let target = Site::new(1);
-    assert_leaves(&backup, || {
-        for (command, flags) in [
-            (site.backup(&backup), &[][..]),
-            (site.backup(&backup), &["--keep", "1", "--replace"]),
-            (site.backup(&backup), &["--every", "1s"]),
-            (site.backup(&backup), &["--list"]),
-            (program("verify", &backup), &[]),
-            (target.restore(0, &backup), &[]),
-            (target.restore(0, &backup), &["--follow"]),
-        ] {
-            assert_says(&ends_with(1, old(&command).args(flags)), "has format 5");
-        }
-    });
-
-    let standby = standby_at(&backup, &name);
-    let data = standby.cluster.data(0);
-    succeeds(&mut old(&program("verify", &data)));
-    succeeds(&mut old(&finish(&standby, 0, &data, &name)));
-    succeeds(target.restore(0, &backup).args(["--jumps", "0"]));
-    for mut restored in [standby, target] {
-        restored.cluster.install(0, &old_program());
-        restored.start();
-        for offset in 0..4 {
-            let poll =
-                format!("/streams/0/topics/1/messages?partition_id=0&value={offset}&count=1");
-            let [found, expected] = [&mut restored, &mut site].map(|it| it.get(0, &poll));
-            assert_eq!(found["messages"][0]["header"]["offset"], offset);
-            assert!(found["messages"][0]["payload"] == expected["messages"][0]["payload"]);
-        }
-    }
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn the_last_release_refuses_a_compressed_standby_or_restore() {
-    let (_site, backup, name) = backed_up();
-    let [mut standby, mut finished, mut restored] = [1, 1, 3].map(Site::new);
-    for target in [&standby, &finished] {
-        Follower::start(target, compressing(target.restore(0, &backup))).wait_to_have(&name);
-    }
-    succeeds(&mut finish(&finished, 0, &backup, &name));
-    succeeds(&mut compressing(restored.restore(0, &backup)));
-    let other = Site::new(1);
-    for target in [&mut standby, &mut finished, &mut restored] {
-        let data = target.cluster.data(0);
-        assert_leaves(&data, || {
-            for command in [
-                program("verify", &data),
-                target.restore(0, &backup),
-                finish(target, 0, &backup, &name),
-                other.restore(0, &data),
-            ] {
-                let output = old(&command).output().unwrap();
-                println!("{}", text(&output));
-                assert!(!output.status.success());
-            }
-            // On a finished folder this ends at once, and without an error.
-            old(&target.restore(0, &backup))
-                .arg("--follow")
-                .output()
-                .unwrap();
-            target.cluster.install(0, &old_program());
-            target.cluster.start(0);
-            assert_eq!(target.cluster.wait_exit(0).code(), Some(1));
-        });
-        succeeds(&mut program("verify", &data));
-    }
-    succeeds(&mut finish(&standby, 0, &backup, &name));
-    for target in [&mut standby, &mut finished] {
-        target.cluster.install(0, &program_under_test());
-        target.start();
-    }
 }
 
 #[test]

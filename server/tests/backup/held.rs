@@ -1,14 +1,12 @@
 //! Messages and offsets of a `persisted` topic that only the prepare logs have.
 
 use std::fs;
-use std::path::Path;
 
 use super::site::{
     Content, STREAM, Site, TOPICS, assert_says, ends_with, files, messages, program, succeeds,
 };
 use crate::operations::forks::await_recorded_commit;
 use crate::support::raw_client::send_body;
-use crate::support::server::{old_program, program_under_test};
 
 const PERSISTED: &str = TOPICS[0];
 
@@ -21,8 +19,8 @@ fn has_written(site: &Site, node: usize, topic: u32) -> bool {
 /// Three nodes with deferred ops, and what they serve.
 fn holding() -> (Site, Content) {
     let mut site = Site::new(3);
-    // 0.4.0 knows no later level.
-    site.cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "2");
+    // Without the tail log, a partition has only its own files.
+    site.cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "2");
     site.start();
     site.create_topics();
     // A consumer's first offset is written at once, and the messages before it too.
@@ -60,16 +58,6 @@ fn a_backup_has_them_and_a_stop_writes_them() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn the_folders_of_killed_nodes_verify_restore_and_start() {
-    kill_and_start_with(&program_under_test());
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn killed_nodes_go_back_with_held_ops() {
-    kill_and_start_with(&old_program());
-}
-
-fn kill_and_start_with(next_program: &Path) {
     let (mut site, mut content) = holding();
     // With one node down, the primary's own disk is part of every quorum.
     let primary = site.cluster.primary();
@@ -85,7 +73,6 @@ fn kill_and_start_with(next_program: &Path) {
     };
     for node in 0..3 {
         succeeds(&mut program("verify", &site.cluster.data(node)));
-        site.cluster.install(node, next_program);
     }
     assert_kept(&mut Site::restored(1, &site.cluster.data(primary)));
     site.start();

@@ -20,7 +20,7 @@ use crate::support::{server, wait_until};
 const OLD: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const NEW: &str = "/wECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const RETIRED: &str = "IGGY_ENCRYPTION_RETIRED_KEYS";
-const HELD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+const HELD: &str = "BIPLANE_TEST_LEVEL_MAX";
 const PLACE: (&str, u32) = (TOPICS[0], 0);
 
 /// The first key encrypts.
@@ -309,12 +309,6 @@ fn may_stop_refuses_the_keys_that_a_start_would_refuse() {
     site.cluster.wait_all_ready();
     site.cluster.configure_with(0, &section(NEW));
     assert_says(&ends_with(3, &mut may_stop(site, &data)), &old);
-
-    // A node of 0.5.0 does not say which variables it has.
-    let current = data.join("runtime/current_config.toml");
-    let text = fs::read_to_string(&current).unwrap();
-    fs::write(&current, text.split_once('\n').unwrap().1).unwrap();
-    assert_says(&succeeds(&mut may_stop(site, &data)), UNCHECKED);
 }
 
 #[test]

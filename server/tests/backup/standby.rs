@@ -82,8 +82,7 @@ fn image(site: &Site) -> BTreeMap<PathBuf, Vec<u8>> {
     let (compressed, mut found): (BTreeMap<_, _>, BTreeMap<_, _>) = found
         .into_iter()
         .partition(|(path, _)| path.extension().is_some_and(|it| it == "zst"));
-    let level = found.remove(Path::new("roster.level"));
-    assert!(level.is_some() || compressed.is_empty(), "no level");
+    found.remove(Path::new("roster.level"));
     for (path, frames) in compressed {
         let plain = zstd::decode_all(&frames[..]).unwrap();
         let twin = found.insert(path.with_extension(""), plain);

@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::site::{STREAM, Site, assert_says, ends_with, files, flip, program, succeeds};
 use crate::support::raw_client::send_body;
-use crate::support::server::old_program;
 
 const TOPIC: &str = "many";
 const PARTITIONS: u32 = 20;
@@ -109,28 +108,4 @@ fn records_are_encrypted_and_a_stop_leaves_none() {
     }
     site.cluster.stop(&[0, 1]);
     assert!((0..2).all(|node| log_files(&site, node).is_empty()));
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn a_killed_node_goes_back_only_without_the_tail_log() {
-    let mut held = start(&[("IGGY_NODE_FEATURE_LEVEL_MAX", "2")]);
-    (0..4).for_each(|round| send_round(&mut held, round));
-    assert!((0..3).all(|node| log_files(&held, node).is_empty()));
-    let content = held.content(0);
-    held.cluster.kill(&[2]);
-    held.cluster.install(2, &old_program());
-    held.cluster.start(2);
-    held.cluster.wait_all_ready();
-    for (path, now) in held.content(2) {
-        assert_eq!(now["messages"], content[&path]["messages"], "{path}");
-    }
-
-    let mut risen = start(&[]);
-    fill_log(&mut risen);
-    risen.cluster.kill(&[2]);
-    risen.cluster.install(2, &old_program());
-    risen.cluster.start(2);
-    assert!(!risen.cluster.wait_exit(2).success());
-    assert_says(&risen.cluster.log(2), "the folder is at feature level");
 }

@@ -207,7 +207,7 @@ fn ending_access_takes_manage_users_and_leaves_no_token_of_a_busy_thief() {
 #[test]
 fn a_deletion_names_the_remedy_for_sessions_whose_token_is_unknown() {
     let mut cluster = lasting_sessions(1);
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "3");
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "3");
     let mut site = Site::of(cluster);
     let token = site.secret("user create app --monitor --with-token");
     let session = site.detached(0, &[&token]);

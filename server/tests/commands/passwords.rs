@@ -11,7 +11,6 @@ use super::revocation::status;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::server::{old_program, program_under_test};
 use crate::tidy::files;
 
 impl Site {
@@ -143,37 +142,6 @@ fn a_deactivated_root_is_reactivated_without_its_sessions_and_tokens() {
     fs::write(site.order_file(0), order).unwrap();
     site.start_with_order(0);
     assert!(!site.accepts(0, "iggy", "renewed"));
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn root_stays_deactivated_beside_an_older_node() {
-    let mut cluster = lasting_sessions(3);
-    cluster.set_all("IGGY_HTTP_JWT_ENCODING_SECRET", &"s".repeat(32));
-    (0..3).for_each(|node| cluster.install(node, &old_program()));
-    let mut site = Site::of(cluster);
-    let admin = site.secret("user create admin --admin --with-token");
-    let stolen = site.http_token(0, "iggy", "iggy");
-    site.set_status(&admin, "iggy", "inactive");
-    for (node, detail) in [
-        (2, "left it deactivated"),
-        (1, "left it deactivated"),
-        (0, "activated it"),
-    ] {
-        site.cluster.stop(&[node]);
-        site.cluster.install(node, &program_under_test());
-        printed(site.order_root_password(node, &["--password-stdin"], "renewed\n"));
-        site.start_with_order(node);
-        site.cluster.wait_all_ready();
-        site.cluster.wait("the audit line", |cluster| {
-            let log = cluster.log(node);
-            let is_result = |line: &str| line.contains("action=\"recover_root_password\"");
-            let has_line = log.lines().any(|it| is_result(it) && it.contains(detail));
-            has_line.then_some(()).ok_or(log)
-        });
-        assert_eq!(site.accepts(node, "iggy", "renewed"), node == 0);
-        (0..3).for_each(|asked| assert_eq!(status(&site, asked, &stolen), 401));
-    }
 }
 
 #[test]

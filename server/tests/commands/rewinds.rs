@@ -112,7 +112,7 @@ fn an_external_offset_does_not_hide_the_only_message() {
 #[ignore = "slow: scripts/test-thorough"]
 fn no_seek_gives_up_messages_in_a_cluster_of_a_lower_level() {
     let mut cluster = Deployment::new(Setup::new(1));
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "1");
     let site = start(cluster);
     let refusal = store_external(&site, site.token(), 3).text();
     assert!(refusal.contains("feature_unavailable"), "{refusal}");
@@ -153,7 +153,7 @@ fn a_backup_node_hands_an_offset_on_past_a_frozen_node() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_of_a_lower_level_refuses_a_seek_only_if_messages_are_due() {
     let mut cluster = Deployment::new(Setup::new(1));
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "1");
     let site = start(cluster);
     let seek = |group: &str| site.output(&format!("group seek s t {group} --to start --yes"));
     for limit in ["--retention 7d", "--max-size 1MiB"] {

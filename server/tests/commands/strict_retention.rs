@@ -172,7 +172,7 @@ fn a_new_topic_takes_the_mode_and_a_reset_restores_the_default() {
 #[ignore = "slow: scripts/test-thorough"]
 fn below_level_5_the_refusal_names_the_level() {
     let mut cluster = Deployment::new(Setup::new(1));
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "4");
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "4");
     let site = Site::of(cluster);
     site.run("topic create s t --retention-mode keep-unread");
     for words in ["create s u", "alter s t --yes"] {

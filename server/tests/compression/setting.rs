@@ -6,12 +6,12 @@ use std::process::Command;
 
 use super::background::WAITING;
 use super::scene::{COMPRESS, PER_SEGMENT, Scene, payload};
-use crate::backup::site::{assert_says, ends_with, files};
+use crate::backup::site::{assert_says, ends_with};
 use crate::support::deployment::Setup;
-use crate::support::server::{old_program, program_under_test};
+use crate::support::server::program_under_test;
 use crate::support::{PASSWORD, USER};
 
-const LEVEL_MAX: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+const LEVEL_MAX: &str = "BIPLANE_TEST_LEVEL_MAX";
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
@@ -40,14 +40,14 @@ fn a_node_that_is_held_at_level_4_compresses_nothing_says_why_and_shows_its_back
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_cap_does_not_lower_the_level_of_a_compressed_folder_and_its_loss_is_reported() {
+fn a_cap_does_not_lower_the_level_of_a_compressed_folder_and_its_loss_costs_no_message() {
     let mut scene = Scene::compressing(1);
     scene.send(PER_SEGMENT + 1, payload);
     scene.wait_compressed(0, 1);
     scene.nodes.set_all(LEVEL_MAX, "4");
     for (is_lost, level, code) in [
         (false, 6.0, "feature_level_not_held"),
-        (true, 4.0, "compressed_below_level"),
+        (true, 4.0, "compression_waits"),
     ] {
         scene.nodes.stop_all();
         if is_lost {
@@ -61,38 +61,6 @@ fn a_cap_does_not_lower_the_level_of_a_compressed_folder_and_its_loss_is_reporte
             let found = nodes.metric(0, "biplane_feature_level")?;
             (found == level).then_some(()).ok_or(found.to_string())
         });
-        scene.check_polls(0, 0);
-    }
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn the_last_release_refuses_a_compressed_folder_and_deletes_nothing() {
-    let mut scene = Scene::compressing(1);
-    scene.send(2 * PER_SEGMENT + 1, payload);
-    scene.wait_compressed(0, 2);
-    for is_killed in [true, false] {
-        if is_killed {
-            scene.nodes.kill_all();
-        } else {
-            scene.nodes.stop_all();
-        }
-        let data = scene.nodes.data(0);
-        let outside_runtime = || {
-            let mut found = files(&data);
-            found.retain(|path, _| !path.starts_with(data.join("runtime")));
-            found
-        };
-        let before = outside_runtime();
-        scene.nodes.set_all(COMPRESS, "");
-        scene.nodes.install(0, &old_program());
-        scene.nodes.start(0);
-        assert!(!scene.nodes.wait_exit(0).success());
-        assert_says(&scene.nodes.log(0), "the folder is at feature level 5");
-        assert!(outside_runtime() == before, "killed: {is_killed}");
-
-        scene.nodes.install(0, &program_under_test());
-        scene.nodes.start(0);
         scene.check_polls(0, 0);
     }
 }

@@ -8,7 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use biplane_wire::{Command, GroupId, HEADER_SIZE, Message, ReplicaId, decode_replica};
+use biplane_wire::marks::Mark;
+use biplane_wire::{
+    Command, GroupId, HEADER_SIZE, Message, ReplicaFrame, ReplicaId, decode_replica, xxh3,
+};
+use serde_json::json;
 
 use super::backup::{Backup, Seat};
 
@@ -23,6 +27,9 @@ pub(super) struct State {
     pub(super) misses_partitions: bool,
     /// A link stands still for this long before each `StartView`.
     pub(super) start_view_delay: Duration,
+    /// With this the peer sends node reports, as a Biplane release of that feature level does.
+    reported_level: Option<u8>,
+    reports: u64,
     links: BTreeMap<ReplicaId, TcpStream>,
     repaired_at: Option<Instant>,
 }
@@ -31,10 +38,10 @@ pub(super) struct State {
 pub(super) struct OlderPeer(Arc<Mutex<State>>);
 
 impl OlderPeer {
-    pub(super) fn start(address: SocketAddr, replica_count: u8) -> Self {
+    pub(super) fn start(address: SocketAddr, replica_count: u8, state: State) -> Self {
         let listener = TcpListener::bind(address).unwrap();
         listener.set_nonblocking(true).unwrap();
-        let peer = Self(Arc::default());
+        let peer = Self(Arc::new(Mutex::new(state)));
         let shared = Arc::downgrade(&peer.0);
         thread::spawn(move || {
             while let Some(state) = shared.upgrade() {
@@ -55,6 +62,13 @@ impl OlderPeer {
 }
 
 impl State {
+    pub(super) fn reporting(level: u8) -> Self {
+        Self {
+            reported_level: Some(level),
+            ..Self::default()
+        }
+    }
+
     fn retry(&mut self) {
         if self.repaired_at.is_none_or(|at| at.elapsed() >= RETRY) {
             self.repaired_at = Some(Instant::now());
@@ -77,6 +91,25 @@ impl State {
             backup.on_frame(from, &frame);
             self.flush();
         }
+        if matches!(
+            &frame,
+            ReplicaFrame::Commit(_) | ReplicaFrame::RequestStateTransfer(_)
+        ) {
+            self.report(seat, from);
+        }
+    }
+
+    fn report(&mut self, seat: Seat, to: ReplicaId) {
+        let (Some(level), Some(link)) = (self.reported_level, self.links.get_mut(&to)) else {
+            return;
+        };
+        self.reports += 1;
+        let settings = json!({ "nodes": seat.replica_count });
+        let report = json!({ "serial": self.reports, "knows_level": level, "settings": settings });
+        let body = report.to_string().into_bytes();
+        let mut header = Mark::Report.header(seat.cluster, seat.replica, xxh3(&body));
+        header.set_artifact(1);
+        let _ = link.write_all(&Message::sealed(header, &body).to_vec());
     }
 
     fn flush(&mut self) {

@@ -227,7 +227,7 @@ fn a_freeze_outlasts_restarts_and_reaches_nodes_that_were_down_or_are_empty() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_needs_the_level_and_an_administrator_and_stays_frozen_when_damaged() {
     let mut site = Site::new(1);
-    site.cluster.set(0, "IGGY_NODE_FEATURE_LEVEL_MAX", "1");
+    site.cluster.set(0, "BIPLANE_TEST_LEVEL_MAX", "1");
     site.start();
     site.create_topics();
     site.create_user("operator", |flag| flag == "manage_servers");
@@ -238,7 +238,7 @@ fn a_single_node_needs_the_level_and_an_administrator_and_stays_frozen_when_dama
     site.send_to_all(1, 10);
 
     site.cluster.stop_all();
-    site.cluster.set(0, "IGGY_NODE_FEATURE_LEVEL_MAX", "");
+    site.cluster.set(0, "BIPLANE_TEST_LEVEL_MAX", "");
     site.start();
     let as_operator = ["freeze", "--username", "operator", "--password", "secret"];
     let (is_done, told) = command(&site, 0, &as_operator);

@@ -13,7 +13,6 @@ use crate::backup::site::{
 };
 use crate::support::content;
 use crate::support::deployment::LIMIT;
-use crate::support::server::{old_program, program_under_test};
 use crate::support::wait_until;
 
 fn volume(site: &Site, node: usize) -> PathBuf {
@@ -212,36 +211,6 @@ fn a_refilled_copy_removes_deleted_topics_and_quarantines_a_folder_without_an_ow
     wait_cleared(&mut site, 2);
     site.cluster.stop_all();
     assert_eq!(segments(&site, 2), (0, 1));
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn an_upgrade_without_the_volumes_is_rolled_back() {
-    let old = old_program();
-    let mut site = Site::new(3);
-    (0..3).for_each(|node| site.cluster.install(node, &old));
-    site.start();
-    site.create_topics();
-    site.send_to_all(3, 10);
-    let primary = site.cluster.primary();
-    let expected = site.content(primary);
-    site.cluster.stop_all();
-    (0..3).for_each(|node| site.cluster.install(node, &program_under_test()));
-    begin_again(&mut site);
-    for node in 0..3 {
-        site.cluster.install(node, &old);
-        if node == 2 {
-            assert_says(
-                &wait_reason(&mut site, 2, "settings_differ").to_string(),
-                "an older build",
-            );
-        }
-        give_back(&mut site, node);
-    }
-    site.cluster.wait_status(0);
-    site.renew_token();
-    site.assert_holds(&expected);
-    assert!((0..3).all(|node| !site.cluster.log(node).contains("is an old copy")));
 }
 
 #[test]

@@ -2,6 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
 
 use super::crashes::kill_together;
 use super::expiring::{CLEANER, Expiring};
@@ -9,10 +12,11 @@ use super::runner;
 use super::scenario::Scenario;
 use super::upgrade::unpack;
 use super::variation::{Variation, Varies};
-use crate::backup::site::{assert_says, ends_with, flip, program};
+use crate::backup::site::{STREAM, Site, assert_says, ends_with, flip, program};
+use crate::older_peer::topic_of_level_3;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::server::{old_level, old_program, program_under_test};
+use crate::support::server::{OLD_LEVEL, old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 const BUILD_LEVEL: u8 = 6;
@@ -57,21 +61,23 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
         &["level 1 of 6", "replica 2 has yet to report"],
     );
 
-    cluster.set(2, HOLD, "1");
+    cluster.set(2, HOLD, "5");
     cluster.start(2);
-    wait_told(&mut cluster, &["level 1 of 6", "replica 2 holds it"]);
+    wait_told(&mut cluster, &["level 5 of 6", "replica 2 holds it"]);
     // An empty node does not take its cluster for a new one.
     cluster.stop(&[1]);
     cluster.wipe(1);
     cluster.start(1);
-    wait_level(&mut cluster, 1);
-    assert!(cluster.data(1).join("roster.jumps").exists());
+    wait_level(&mut cluster, 5);
 
+    // The first start above level 1 deletes this file of 0.2.0.
+    assert!(cluster.data(2).join("roster.jumps").exists());
     restart_holding(&mut cluster, 2, "");
     wait_level(&mut cluster, BUILD_LEVEL);
+    assert!(!cluster.data(2).join("roster.jumps").exists());
     cluster.kill(&[0, 1, 2]);
     flip(&cluster.data(1).join("roster.level"), 20);
-    cluster.set_all(HOLD, "1");
+    cluster.set_all(HOLD, "5");
     cluster.start_each(&[0, 1]);
     wait_told(&mut cluster, &["level 6 of 6", "feature_level_not_held"]);
     cluster.start(2);
@@ -83,9 +89,9 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
 fn a_new_cluster_rises_without_a_node_that_never_joined() {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.set_all(super::first_boot::WAITS_FOR_ALL, "false");
-    cluster.set(1, HOLD, "1");
+    cluster.set(1, HOLD, "5");
     cluster.start_each(&[0, 1]);
-    wait_level(&mut cluster, 1);
+    wait_level(&mut cluster, 5);
     restart_holding(&mut cluster, 1, "");
     wait_level(&mut cluster, BUILD_LEVEL);
     cluster.start(2);
@@ -96,23 +102,48 @@ fn a_new_cluster_rises_without_a_node_that_never_joined() {
 #[ignore = "slow: scripts/test-thorough"]
 fn the_key_of_a_node_holds_the_level_while_that_node_is_down() {
     let mut cluster = Deployment::new(Setup::new(3));
-    cluster.set(2, HOLD, "1");
+    cluster.set(2, HOLD, "5");
     cluster.start_all();
-    wait_level(&mut cluster, 1);
+    wait_level(&mut cluster, 5);
     cluster.stop_all();
     cluster.start_each(&[0, 1]);
-    wait_level(&mut cluster, 1);
+    wait_level(&mut cluster, 5);
     wait_told(&mut cluster, &["replica 2 has yet to report"]);
+}
+
+#[test]
+fn a_level_below_that_of_the_previous_release_cannot_be_held() {
+    const STEP: &str = "upgrade all nodes to 0.7.0 first";
+    let mut cluster = Deployment::new(Setup::new(1));
+    let mut check = Command::new(program_under_test());
+    check.args(["config", "check"]).env_clear();
+    check.arg(cluster.folder().join("node-0.toml"));
+    ends_with(0, check.env(HOLD, "5"));
+    assert_says(&ends_with(1, check.env(HOLD, "4")), STEP);
+    cluster.set(0, HOLD, "4");
+    cluster.start(0);
+    assert_eq!(cluster.wait_exit(0).code(), Some(1));
+    assert_says(&cluster.log(0), STEP);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn old_folders_keep_the_features_of_their_level_while_a_node_is_missing() {
+    let mut site = Site::new(3);
+    unpack("cluster-6acfdb75.tar.gz", &site.cluster);
+    site.cluster.start_each(&[0, 1]);
+    wait_level(&mut site.cluster, 4);
+    site.renew_token();
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    site.post_topic(&topic_of_level_3());
 }
 
 #[test]
 fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     let mut cluster = Deployment::new(Setup::new(1));
-    cluster.set(0, HOLD, "1");
+    cluster.set(0, HOLD, "5");
     cluster.start(0);
-    wait_level(&mut cluster, 1);
-    restart_holding(&mut cluster, 0, "2");
-    wait_level(&mut cluster, 2);
+    wait_level(&mut cluster, 5);
     restart_holding(&mut cluster, 0, "");
     wait_level(&mut cluster, BUILD_LEVEL);
     cluster.stop_all();
@@ -161,35 +192,26 @@ fn go_forth_back_and_forth(variation: Variation) {
     let mut scenario = Scenario::start_on(cluster, variation);
     let mut expiring = Expiring::create(&mut scenario.cluster);
 
-    let old_level = old_level();
-    scenario.cluster.set(1, HOLD, &old_level.to_string());
+    scenario.cluster.set(1, HOLD, &OLD_LEVEL.to_string());
     roll(&mut scenario, &mut expiring, &new);
-    wait_level(&mut scenario.cluster, old_level);
+    wait_level(&mut scenario.cluster, OLD_LEVEL);
     roll(&mut scenario, &mut expiring, &old);
     scenario.cluster.set(1, HOLD, "");
     roll(&mut scenario, &mut expiring, &new);
     wait_level(&mut scenario.cluster, BUILD_LEVEL);
-    // A release of this build's level has no folder to refuse, and causes no warning.
-    if old_level == BUILD_LEVEL {
-        scenario.finish();
-        return;
-    }
 
     scenario.cluster.stop(&[2]);
     scenario.cluster.install(2, &old);
-    // 0.2.0 does not check the level.
-    if old_level > 1 {
-        scenario.cluster.start(2);
-        assert_eq!(scenario.cluster.wait_exit(2).code(), Some(1));
-        let refusal = format!("the folder is at feature level {BUILD_LEVEL}");
-        assert_says(&scenario.cluster.log(2), &refusal);
-    }
+    scenario.cluster.start(2);
+    assert_eq!(scenario.cluster.wait_exit(2).code(), Some(1));
+    let refusal = format!("the folder is at feature level {BUILD_LEVEL}");
+    assert_says(&scenario.cluster.log(2), &refusal);
 
     // An older build may still join empty, and keeps that folder when it is upgraded.
     scenario.cluster.wipe(2);
     scenario.cluster.start(2);
     scenario.cluster.wait_status(0);
-    let warning = format!("replica 2 runs a build of feature level {old_level}");
+    let warning = format!("replica 2 runs a build of feature level {OLD_LEVEL}");
     wait_told(&mut scenario.cluster, &[&warning]);
     scenario.cluster.stop(&[2]);
     scenario.cluster.install(2, &new);

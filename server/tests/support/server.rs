@@ -32,7 +32,7 @@ pub(crate) fn program_under_test() -> PathBuf {
     std::env::var_os("BIPLANE_TEST_PROGRAM").map_or_else(built, PathBuf::from)
 }
 
-/// A build of an earlier release. A test that needs one fails without it.
+/// A build of the previous release. A test that needs one fails without it.
 #[allow(dead_code, reason = "benchmarks share this module")]
 pub(crate) fn old_program() -> PathBuf {
     let path = std::env::var_os("BIPLANE_TEST_OLD_PROGRAM");
@@ -50,16 +50,6 @@ pub(crate) fn log(folder: &Path, node: usize) -> PathBuf {
     folder.join(format!("node-{node}.log"))
 }
 
-/// The highest feature level that [`old_program`] knows, from 0.2.0 on.
+/// The highest feature level that [`old_program`] knows.
 #[allow(dead_code, reason = "benchmarks share this module")]
-pub(crate) fn old_level() -> u8 {
-    let version = Command::new(old_program()).arg("--version").output();
-    let version = version.expect("the old program runs").stdout;
-    match String::from_utf8_lossy(&version).split('.').nth(1) {
-        Some("2") => 1,
-        Some("3" | "4") => 2,
-        Some("5") => 3,
-        Some("6") => 4,
-        _ => 5,
-    }
-}
+pub(crate) const OLD_LEVEL: u8 = 5;

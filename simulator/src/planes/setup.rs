@@ -23,8 +23,12 @@ pub(crate) const TINY_SCALE: u64 = 512;
 const AMPLE_BUDGET: usize = 4 << 30;
 
 static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config::parse("").expect("defaults"));
-static HOLDING: LazyLock<Config> =
-    LazyLock::new(|| Config::parse("node.feature_level_max = 1").expect("a key"));
+/// Level 1 turns off most of what Apache Iggy does. No configuration file can ask for it.
+static HOLDING: LazyLock<Config> = LazyLock::new(|| {
+    let mut config = Config::parse("").expect("defaults");
+    config.node.feature_level_max = Some(1);
+    config
+});
 static BEHIND_FRONT: LazyLock<Config> = LazyLock::new(|| {
     // The front needs a roster, which `identity` replaces.
     let text = "[cluster]\nenabled = true\nfront = { host = 'front.invalid', ports.tcp = 1 }\n\

@@ -41,7 +41,7 @@ impl Barriers {
 
     /// Queues a frame that begins an exchange with a peer that does not know the group yet, so that
     /// a new group or link need not wait for a retry timer. Other frames are dropped. `StartView`
-    /// is queued too, or the prepares of its view would reach an older peer first.
+    /// is queued too, or the prepares of its view would reach an Apache Iggy peer first.
     pub(crate) fn enqueue(
         &mut self,
         spec: &GroupSpec,

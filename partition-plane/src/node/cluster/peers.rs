@@ -1,6 +1,6 @@
 //! What a plane knows about the other nodes: which are connected, and which features they support.
 //!
-//! Groups consult this to stay compatible with older releases, and to choose their timers.
+//! Groups consult this to stay compatible with Apache Iggy, and to choose their timers.
 
 use biplane_vsr::{Delays, ReplicaSet};
 use biplane_wire::ReplicaId;
@@ -82,7 +82,7 @@ impl Peers {
         self.older
     }
 
-    /// Whether the peer is known to run either a current or an older release.
+    /// Whether the peer is known to run either Biplane or Apache Iggy.
     pub(crate) fn has_shown_release(&self, peer: ReplicaId) -> bool {
         self.current_release.union(self.older).contains(peer)
     }

@@ -48,8 +48,8 @@ impl Clock {
         let clocks = peers
             .iter()
             .filter_map(|peer| peer.known_clock_and_links().clock(now));
-        // An older peer deletes messages by its own clock, which it never reports. For expiry, each
-        // such peer counts as the earliest known clock.
+        // An Apache Iggy peer deletes messages by its own clock, which it never reports. For
+        // expiry, each such peer counts as the earliest known clock.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
         // Until a peer's clock is known, topics with an expiry refuse sends, because a slow clock
         // would give the messages timestamps that have already expired.

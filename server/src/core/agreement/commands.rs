@@ -144,7 +144,7 @@ pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, command: Steer
     }
 }
 
-/// Whether a freeze may begin or end. An older build that joins a frozen cluster suspends the
+/// Whether a freeze may begin or end. An Apache Iggy node that joins a frozen cluster suspends the
 /// feature, and the freeze must still be possible to undo.
 fn may_change_freeze(agreement: &Agreement) -> bool {
     agreement.has_feature(Feature::Freezes) || agreement.freezing.is_frozen()

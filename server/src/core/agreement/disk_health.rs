@@ -120,7 +120,7 @@ impl DiskHealth {
         let is_asked = !peers.with_condition(|peer| peer.is_stalled).is_empty();
         let healthy =
             peers.with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
-        // Older peers make no test writes, so their disks are assumed to work.
+        // Apache Iggy peers make no test writes, so their disks are assumed to work.
         let voters = healthy.union(peers.matching(Peer::is_older)).len();
         let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
         if is_silent && !own.is_silent {

@@ -11,7 +11,7 @@
 
 mod table;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_journal::{DiskCompletion, DiskView};
 use biplane_partition_plane::Conditions;
 use biplane_vsr::{Config, Quorums};
 use tracing::info;
@@ -22,15 +22,13 @@ use super::peers::{Peer, Peers, Support};
 use super::report::Condition;
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::Output;
+use crate::core::boot::migrate;
 use crate::core::clients::FeatureGate;
 use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelRecord, LevelReport};
 use crate::core::monitor::OperatorWarning;
 
-/// An empty file by which release 0.2.0 stores that level 1 is in use, which includes offset jumps.
-/// This build maintains it, so that a node can be downgraded.
-const JUMPS_FILE: &str = "roster.jumps";
-/// The pipeline depth assumed for a peer that has not reported one: the default of older servers.
+/// The pipeline depth assumed for a peer that has not reported one: the default of Apache Iggy.
 const UNREPORTED_DEPTH: u16 = 32;
 
 /// Why a node keeps the cluster's level below that of this build.
@@ -72,31 +70,52 @@ fn count_heard(peers: &Peers) -> u8 {
     peers.matching(|peer| peer.current_report().is_some()).len() + 1
 }
 
+/// Returns a warning for each linked peer that runs a release before 0.7.0. Such a peer only turns
+/// off the features above its level, like any older build, but nothing tests that combination.
+fn unsupported_releases(peers: &Peers) -> impl Iterator<Item = OperatorWarning> {
+    let reported = peers
+        .iter()
+        .filter(|peer| peer.is_linked() && !peer.is_history_unknown());
+    reported.filter_map(|peer| {
+        let build = peer.any_report()?.build_level();
+        (build < Level::PREVIOUS_RELEASE).then(|| OperatorWarning {
+            is_serious: true,
+            ..OperatorWarning::new(
+                "unsupported_release",
+                format!(
+                    "replica {} runs Biplane 0.6.0 or older (feature level {build}), which is not \
+                     supported beside this release",
+                    peer.id
+                ),
+                "stop all nodes and start them on this release, or upgrade all nodes to 0.7.0 \
+                 first",
+            )
+        })
+    })
+}
+
 /// The feature level, and the resulting decision for each feature.
 #[derive(Debug)]
 pub(super) struct Features {
     /// The merged record. It may be ahead of the one in `record_file`.
     record: LevelRecord,
     record_file: SmallFile<LevelRecord>,
-    jumps_file: SmallFile<bool>,
     /// The decision for each feature, cached because requests ask far more often than it changes.
     gates: [FeatureGate; Feature::ALL.len()],
 }
 
 impl Features {
     pub(super) fn read(disk: &dyn DiskView) -> Self {
-        let jumps_path = DiskPath::new(JUMPS_FILE).expect("letters and a dot");
-        let logs_jumps = disk.len(&jumps_path).is_ok_and(|len| len.is_some());
         let stored = LevelRecord::read(disk);
-        let implied = LevelRecord::of_older_build(logs_jumps);
         Self {
-            record: stored.clone().unwrap_or(implied),
+            record: stored
+                .clone()
+                .unwrap_or_else(|| migrate::implied_level_record(disk)),
             record_file: SmallFile::new(
                 LevelRecord::path(),
                 FileQueue::LevelRecord,
                 stored.unwrap_or_default(),
             ),
-            jumps_file: SmallFile::new(jumps_path, FileQueue::OffsetJumpsFlag, logs_jumps),
             gates: [FeatureGate::Undecided; Feature::ALL.len()],
         }
     }
@@ -111,13 +130,8 @@ impl Features {
 
     /// Returns whether the process at the other end of the link to `peer` has the feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
-        match feature.name_and_requirement().1 {
-            Requirement::Level(level) => peer.support(|report| report.build_level() >= level),
-            Requirement::Roster(predicate)
-            | Requirement::Majority(predicate)
-            | Requirement::Connected(predicate)
-            | Requirement::Link(predicate) => peer.support(predicate),
-        }
+        let level = feature.name_and_requirement().1.build_level();
+        peer.support(|report| report.build_level() >= level)
     }
 
     pub(super) fn record(&self) -> &LevelRecord {
@@ -159,44 +173,18 @@ impl Features {
     }
 
     /// Decides on each feature, stores the record, and puts it into this node's report.
-    pub(super) fn update(
-        &mut self,
-        peers: &mut Peers,
-        own: &mut Condition,
-        config: &Config,
-        now: u64,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn update(&mut self, peers: &mut Peers, now: u64, out: &mut Vec<Output>) {
         for feature in Feature::ALL {
             self.gates[feature as usize] = self.compute_gate(feature, peers, now);
         }
         let encode = |record: &LevelRecord| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
-        // A single node needs no offset jumps. It records on disk how far it may assign offsets,
-        // and continues from there after a loss.
-        let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
-        let encode = |exists: &bool| exists.then(Vec::new);
-        let jumps_write = self.jumps_file.store(&logs_jumps, encode, now);
-        out.extend(
-            record_write
-                .into_iter()
-                .chain(jumps_write)
-                .map(Output::Disk),
-        );
+        out.extend(record_write.map(Output::Disk));
         peers.set_level_record(&self.record);
-        // Release 0.2.0 learns of level 1 from these two flags, which say that the primaries put
-        // retention markers and offset jumps into their logs.
-        own.logs_retention = self.has(Feature::RetentionMarkers);
-        own.logs_jumps = logs_jumps;
     }
 
     /// Tells the partition planes which features they may use in this tick.
-    pub(super) fn fill_conditions(
-        &self,
-        peers: &Peers,
-        own: Condition,
-        conditions: &mut Conditions,
-    ) {
+    pub(super) fn fill_conditions(&self, peers: &Peers, conditions: &mut Conditions) {
         let is_eager =
             |peer: &Peer| Self::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
         conditions.features.eager_peers = Some(peers.matching(is_eager));
@@ -209,7 +197,9 @@ impl Features {
         conditions.features.compression = self.has(Feature::Compression);
         conditions.features.large_prepares = self.has(Feature::LargePrepares);
         conditions.features.kept_numbering = self.has(Feature::KeptNumbering);
-        conditions.features.jumps = own.logs_jumps;
+        // A single node needs no offset jumps. It records on disk how far it may assign offsets,
+        // and continues from there after a loss.
+        conditions.features.jumps = self.has(Feature::Jumps) && peers.iter().next().is_some();
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()
         } else {
@@ -220,24 +210,22 @@ impl Features {
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.record_file.on_completion(done, now);
-        self.jumps_file.on_completion(done, now);
     }
 
     fn merge(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let nodes = config.replica_count;
+        let without_record = LevelRecord::of_older_build(Level(0));
         let reports = peers.iter().filter_map(Peer::same_history_report);
         for report in reports.filter(|report| report.settings.nodes == nodes) {
-            let implied = LevelRecord::of_older_build(report.condition.logs_jumps);
             self.record
-                .merge(report.levels.as_ref().unwrap_or(&implied), nodes);
+                .merge(report.levels.as_ref().unwrap_or(&without_record), nodes);
         }
         // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
                 self.record.record_build(peer.id, report.build_level());
             } else if peer.is_older() {
-                self.record
-                    .merge(&LevelRecord::of_older_build(false), nodes);
+                self.record.merge(&without_record, nodes);
                 self.record.record_build(peer.id, Level(0));
             }
         }
@@ -296,16 +284,17 @@ impl Features {
                 let older = self.record.builds().find(|(_, build)| *build < level);
                 (older.map(|(node, _)| node), self.level() >= level)
             }
-            Requirement::Roster(predicate) => (
+            Requirement::Roster => (
                 None,
-                peers.with_report(predicate) == peers.matching(|_| true),
+                peers.with_report(|report| report.build_level() >= Level::FIRST)
+                    == peers.matching(|_| true),
             ),
-            Requirement::Majority(_) => (
+            Requirement::Majority => (
                 having(Support::Lacking).iter().next(),
                 // This node has the feature too, so a tie among the peers is a majority.
                 having(Support::Present).len() >= having(Support::Unknown).len(),
             ),
-            Requirement::Connected(_) | Requirement::Link(_) => (
+            Requirement::Connected | Requirement::Link => (
                 having(Support::Lacking).iter().last(),
                 !peers.iter().any(|peer| peer.is_first_report_pending(now)),
             ),
@@ -349,7 +338,7 @@ impl Features {
             format!(
                 "partition.compress needs feature level 5, and {reason}: nothing is compressed"
             ),
-            "if this lasts, upgrade and start all nodes, and remove node.feature_level_max",
+            "if this lasts, upgrade and start all nodes",
         ))
     }
 
@@ -358,6 +347,7 @@ impl Features {
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let level = self.level();
         let mut warnings = Vec::from_iter(self.compression_warning(peers));
+        warnings.extend(unsupported_releases(peers));
         if let FeatureGate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
             let message =
                 format!("replica {peer} does not serve client protocol 0.12, so no node does");

@@ -4,7 +4,7 @@
 //! node that has many partitions and is *ready* (it has all its data and a quorum) sets `vouches`
 //! in its report, which then counts as a heartbeat of every partition that it leads. Its idle
 //! partitions send their own heartbeats less often, but only while all linked peers set `vouches`
-//! too. An older peer never does, and so still gets every heartbeat.
+//! too. An Apache Iggy peer never does, and so still gets every heartbeat.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Conditions;

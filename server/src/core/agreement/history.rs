@@ -184,7 +184,6 @@ impl ClusterHistory {
             folder: self.folder(peers, metadata),
             claim: self.claim(record),
             record,
-            level_max: peers.settings().level_max,
         };
         peers.set_relations(|peer| own.relation(PeerData::of(peer)));
         let others = peers.matching(|peer| !peer.is_foreign()).len();

@@ -3,8 +3,7 @@
 //! Partition ids are reused, and a frame does not name its incarnation. Two mechanisms separate
 //! them. `barriers` lets a partition use a link only once both ends have announced, in a barrier,
 //! that they know of its creation. `view_floor` lets a new partition start at a view far above
-//! those of its predecessors, which also works with peers on an older release, which send no
-//! barriers.
+//! those of its predecessors, which also works with Apache Iggy peers, which send no barriers.
 
 mod barriers;
 mod view_floor;

@@ -15,9 +15,7 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 
 pub(super) use self::peer::{Peer, Relation, Support};
 use self::peer::{PeerKind, PeerState};
-use super::report::{
-    Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version,
-};
+use super::report::{Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings};
 use crate::core::Output;
 use crate::core::level::{Level, LevelRecord};
 use crate::core::network::{Moment, OutboundLinks, RoundTrips};
@@ -55,13 +53,10 @@ impl Peers {
         Self {
             all: others.iter().map(Peer::new).collect(),
             query: PeerQuery::new(boot),
-            // The flags tell peers which features this build has.
             own: Report {
                 boot,
                 serves_v12: true,
                 has_barriers: true,
-                knows_retention_markers: true,
-                knows_jumps: true,
                 knows_level: Level::HIGHEST_KNOWN,
                 settings,
                 ..Report::default()
@@ -118,7 +113,7 @@ impl Peers {
     }
 
     /// Whether this node and the members that it hears form a majority, or it hears all nodes. It
-    /// has then heard of anything that a majority has stored. Older peers count as members.
+    /// has then heard of anything that a majority has stored. Apache Iggy peers count as members.
     pub(super) fn hears_majority(&self, config: &Config) -> bool {
         let is_heard = |peer: &Peer| peer.current_report().is_some() || peer.is_older();
         let is_member = |peer: &Peer| {
@@ -399,17 +394,7 @@ impl Peers {
                     self.own.serial += 1;
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
-                    // A build that knows no histories would misread a report of another history, so
-                    // a peer that may be foreign (`is_suspect`) gets a version that such a build
-                    // drops.
-                    let is_suspect = peer.is_foreign() || peer.is_history_unknown();
-                    let identity = self.own.levels.as_ref().and_then(|record| record.identity);
-                    let version = if is_suspect && identity.is_some() {
-                        Version::ForPossiblyForeignPeer
-                    } else {
-                        Version::Plain
-                    };
-                    self.own.to_frame(version, config)
+                    self.own.to_frame(config)
                 }
             };
             out.push(Output::SendMetadata(peer.id, frame));

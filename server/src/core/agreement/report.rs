@@ -21,23 +21,18 @@ pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
 use crate::core::level::{Level, LevelRecord};
-use crate::core::network::{Echo, OutboundLinks, Waits};
+use crate::core::network::{Echo, OutboundLinks};
 use crate::core::progress_counters::ProgressCounters;
 use crate::core::used_keys::UsedKeys;
 
 /// The size in bytes above which a received report is dropped.
 const BODY_MAX: usize = 16 << 10;
 
-/// The version in a report's header. Both versions have the same body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Version {
-    /// The version that every build with reports reads.
-    Plain = 1,
-    /// The version for a peer that may be foreign. Builds that know no histories drop it. The
-    /// `counters` in a plain report of another history would make them take their folder for an old
-    /// copy.
-    ForPossiblyForeignPeer = 2,
-}
+/// The version in the header of the reports that this node sends. Builds that know no histories
+/// drop it, so a report of another history cannot make them take their folder for an old copy.
+const VERSION: u32 = 2;
+/// The other version that release 0.7.0 sends. It has the same body.
+const PREVIOUS_VERSION: u32 = 1;
 
 /// The settings that a node was started with. All but `level_max` should be equal on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,14 +136,6 @@ pub(super) struct Condition {
     pub(super) view_floor: u32,
     /// The peers that the node's planes see as disconnected, with one bit for each replica id.
     pub(super) unlinked: u32,
-    /// Whether the node uses retention markers. Release 0.2.0 learns from this flag that the
-    /// cluster has reached feature level 1.
-    pub(super) logs_retention: bool,
-    /// Whether the node logs offset jumps.
-    pub(super) logs_jumps: bool,
-    /// The longest times that frames wait in any of the node's outgoing link queues, for peers that
-    /// do not read `Report::outlets`.
-    pub(super) waits: Waits,
     /// A number that a leaving node raises to find live peers that can take over its primaries.
     /// Peers echo it at once.
     pub(super) round: u64,
@@ -179,13 +166,12 @@ pub(super) struct Report {
     /// The sender's own wall clock, not corrected by those of its peers, in microseconds since the
     /// Unix epoch.
     pub(super) clock: u64,
-    /// Whether the sender serves client protocol 0.12.
+    /// Always set, because release 0.7.0 would otherwise refuse logins of client protocol 0.12.
     pub(super) serves_v12: bool,
-    /// Whether the sender exchanges [barriers](super::incarnations).
+    /// Always set, because release 0.7.0 would otherwise send no [barriers](super::incarnations).
     pub(super) has_barriers: bool,
-    /// Whether the sender can apply retention markers.
-    pub(super) knows_retention_markers: bool,
-    /// Whether the sender can apply offset jumps, and accepts segments with gaps between them.
+    /// Set by a build of level 1, which reports no `knows_level`.
+    #[serde(skip_serializing)]
     pub(super) knows_jumps: bool,
     /// The feature level of the sender's build. Read it through [`Report::build_level`].
     pub(super) knows_level: Level,
@@ -216,15 +202,9 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Returns the highest feature level that the sender's build knows. Release 0.2.0 reports no
-    /// level, only flags for retention markers and offset jumps, which together are level 1,
-    /// `Level::FIRST`.
+    /// Returns the highest feature level that the sender's build knows.
     pub(super) fn build_level(&self) -> Level {
-        if self.knows_retention_markers && self.knows_jumps {
-            self.knows_level.max(Level::FIRST)
-        } else {
-            self.knows_level
-        }
+        self.knows_level.max(Level(self.knows_jumps.into()))
     }
 
     /// Returns the sender's history id, once that is confirmed.
@@ -242,21 +222,17 @@ impl Report {
 
     /// Encodes the report. It reuses the `StateChunk` frame of state transfers, whose header field
     /// `artifact` then has the version, and `offset` the body's checksum.
-    pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
+    pub(super) fn to_frame(&self, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = Mark::Report.header(config.cluster, config.replica, xxh3(&body));
-        header.set_artifact(version as u32);
+        header.set_artifact(VERSION);
         Message::sealed(header, &body)
     }
 
     /// Decodes a report. Returns `None` if it is damaged, too large, or of an unknown version.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
-        let is_known = [
-            Version::Plain as u32,
-            Version::ForPossiblyForeignPeer as u32,
-        ]
-        .contains(&header.artifact());
+        let is_known = [VERSION, PREVIOUS_VERSION].contains(&header.artifact());
         let is_intact = is_known && body.len() <= BODY_MAX && header.offset() == xxh3(body);
         is_intact.then(|| serde_json::from_slice(body).ok())?
     }
@@ -268,7 +244,7 @@ mod tests {
 
     fn frame(body: &str, checksum: u64) -> Typed<StateChunkHeader> {
         let mut header = StateChunkHeader::new(biplane_wire::Command::StateChunk);
-        header.set_artifact(Version::Plain as u32);
+        header.set_artifact(PREVIOUS_VERSION);
         header.set_offset(checksum);
         Typed::decode(Message::sealed(header, body.as_bytes())).unwrap()
     }

@@ -415,7 +415,6 @@ impl Core {
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
         let config = self.metadata.replica().config();
         let it = &mut self.agreement;
-        it.condition.waits = self.network.waits(self.tick);
         it.peers
             .set_outbound_links(self.network.outbound_links(self.tick));
         it.peers.send_due(it.condition, config, now, out);

@@ -36,8 +36,8 @@ pub(super) fn salvage_redo_files(
     if kept.is_damaged {
         super::rejoin(folder)?;
     }
-    // The `records` write files that say which kept writes must exist. Older releases would leave
-    // those files stale, so the feature level must include `FileRecords`.
+    // The `records` write files that say which kept writes must exist. Only a node with the feature
+    // `FileRecords` keeps those files up to date.
     let level = LevelRecord::read(folder.view()).unwrap_or_default().level;
     let records = kept
         .records

@@ -322,8 +322,8 @@ impl ConsumerGroups {
     }
 
     /// Rebalances uneven groups, moving all of a group's partitions at once. It first waits for the
-    /// in-flight messages of 0.11 members, because they may store at a node of an older release,
-    /// which refuses a former owner.
+    /// in-flight messages of 0.11 members, because they may store at an Apache Iggy node, which
+    /// refuses a former owner.
     fn check_balance(&mut self, step: &mut Step<'_>) {
         self.moving.clear();
         for (address, partitions) in step.metadata.uneven_groups() {
@@ -359,8 +359,8 @@ impl ConsumerGroups {
         let mut unlocated = UnlocatedMembers::default();
         for client in metadata.state().members() {
             let Some(epoch) = metadata.session(client).map(|session| session.epoch) else {
-                // A primary of an older release has evicted the session but left its memberships. A
-                // logout with any epoch ends them.
+                // An Apache Iggy primary has evicted the session but left its memberships. A logout
+                // with any epoch ends them.
                 if is_primary {
                     step.end_session(client, 1);
                 }

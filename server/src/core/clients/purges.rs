@@ -33,8 +33,8 @@ pub(super) fn on_purge_committed(
     reply: Message,
 ) {
     let markers = step.agreement.feature_gate(Feature::PurgeMarkers);
-    // A single node has applied the purge by now, and a primary of an older release may write no
-    // marker. In both cases there is nothing to wait for.
+    // A single node has applied the purge by now, and an Apache Iggy primary writes no marker. In
+    // both cases there is nothing to wait for.
     if step.policy.identity.replica_count() == 1
         || biplane_vsr::mutated!(PurgeAnsweredEarly)
         || matches!(markers, FeatureGate::ClosedBy(_))

@@ -23,7 +23,7 @@ pub(in crate::core) struct RouteViews {
 }
 
 impl RouteViews {
-    /// Moves the added time forward. The core does not call it while a peer runs an older release,
+    /// Moves the added time forward. The core does not call it while a peer runs Apache Iggy,
     /// because clients would then refuse that peer's routes.
     pub(in crate::core) fn advance(&mut self, applied_micros: u64) {
         let seconds = u32::try_from(applied_micros / SECOND_MICROS).unwrap_or(u32::MAX);

@@ -26,17 +26,11 @@ pub(super) struct Node<'a> {
 }
 
 impl Node<'_> {
-    /// Returns this node's link to `peer`. An older release reports one wait for all links, which
-    /// then counts for each.
+    /// Returns this node's link to `peer`.
     pub(super) fn outbound(&self, peer: ReplicaId) -> OutboundLink {
-        let reported = self.reported.unwrap_or_default();
-        match reported.outbound_links {
-            Some(links) => links.get(&peer.0).copied().unwrap_or_default(),
-            None => OutboundLink {
-                waits: reported.waits,
-                ..OutboundLink::default()
-            },
-        }
+        let links = self.reported.and_then(|reported| reported.outbound_links);
+        let link = links.and_then(|links| links.get(&peer.0));
+        link.copied().unwrap_or_default()
     }
 
     /// Returns the microseconds that a prepare for `peer` waits at this node.

@@ -50,7 +50,7 @@ pub(crate) struct SurveyQuery {
     /// The metadata op at which the partitions existed.
     pub(crate) op: u64,
     pub(crate) partitions: Vec<Incarnation>,
-    /// How far the node must sync each of the partitions, if at all. Release 0.3.0 ignores it.
+    /// How far the node must sync each of the partitions, if at all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) sync: Vec<SyncGoal>,
 }
@@ -127,7 +127,7 @@ pub(crate) struct Survey {
     pub(crate) metadata: SurveyStatus,
     /// The status of each partition, in the order of the query.
     pub(crate) partitions: Vec<SurveyStatus>,
-    /// One state for each sync goal of the query. Release 0.3.0 gives none.
+    /// One state for each sync goal of the query.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) syncs: Vec<SyncState>,
 }
@@ -168,9 +168,9 @@ pub(crate) struct PrimaryState {
     pub(crate) end: u64,
     /// The offsets that an offset jump has skipped, and that no batch has.
     pub(crate) skips: Vec<Range<u64>>,
-    /// `skips`, and the offsets of gap batches. Release 0.2.0 does not report them.
+    /// `skips`, and the offsets of gap batches.
     pub(crate) gaps: Option<Vec<Range<u64>>>,
-    /// Offsets whose batches are damaged on this node. Release 0.3.0 does not report them.
+    /// Offsets whose batches are damaged on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) holes: Vec<Range<u64>>,
     pub(crate) offsets: Offsets,

@@ -171,6 +171,7 @@ impl Node {
         )?;
         let root_checksums = RootChecksums::of(&root);
         let mut config = settings.config;
+        config.node.feature_level_max = test_level_max().or(config.node.feature_level_max);
         let random = [random_u64()?, random_u64()?, random_u64()?, random_u64()?];
         let cpus = cpus::CpuPlan::of(&config, identity.replica.0);
         cpus.log();
@@ -514,6 +515,13 @@ fn mesh_config(
         handshakes_max: state.limits.descriptors.handshakes,
         threads: Arc::clone(&state.threads),
     }
+}
+
+/// Reads the test switch that holds the feature level below 5. Tests then see a node as it is
+/// beside Apache Iggy. The switch does not exist in a release build.
+fn test_level_max() -> Option<u8> {
+    let level = std::env::var("BIPLANE_TEST_LEVEL_MAX").ok()?;
+    level.parse().ok().filter(|_| cfg!(debug_assertions))
 }
 
 fn random_u64() -> Result<u64, io::Error> {

@@ -1,8 +1,8 @@
 //! Encryption at rest (chapter 10 section 2), and the checks that a node has the right key.
 //!
-//! No batch says which key encrypted it, and older peers do not compare keys. So a node also checks
-//! its key against the stored messages, and where it has none, against the fingerprint in its data
-//! folder.
+//! No batch says which key encrypted it, and Apache Iggy peers do not compare keys. So a node also
+//! checks its key against the stored messages, and where it has none, against the fingerprint in
+//! its data folder.
 //!
 //! | Key | Stored messages | Fingerprint | The node |
 //! |---|---|---|---|

@@ -14,8 +14,7 @@ use tracing::{info, warn};
 
 use crate::config::{Config, ConfigDuration, ConfigError, Identity, Variables};
 
-/// The longest wait, as a duration; without it there is none. It is no key or flag, because an
-/// older build would refuse those after a downgrade.
+/// The longest wait, as a duration; without it there is none.
 const VARIABLE: &str = "BIPLANE_BIND_TIMEOUT";
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 

@@ -260,9 +260,7 @@ impl Node {
         core.warnings.extend(observe::log_space().warnings());
         core.warnings
             .extend(self.disk.as_ref().and_then(FileDisk::warning));
-        let is_level_stored = core.feature_level.has_compression();
-        core.warnings
-            .extend(self.compressor.warnings(is_level_stored));
+        core.warnings.extend(self.compressor.warnings());
         let ignored = self.questions.security_warnings.iter().map(|text| {
             let advice = "correct or remove the setting, run `biplane config check`, and restart";
             OperatorWarning::new("security_setting_ignored", text.clone(), advice)

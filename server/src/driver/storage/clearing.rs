@@ -207,9 +207,8 @@ impl<'a> Clearing<'a> {
         let real = self.root.join(folder);
         let device = fs::metadata(&real).map_err(unusable(&real))?.dev();
         let mut entries = list(&real).map_err(unusable(&real))?;
-        // Older releases do not know the marker. They notice missing folders by the files beside
-        // them, so those go last.
-        entries.sort_by_key(|(name, found)| (!found.is_dir(), name.clone()));
+        // With a fixed order, a failure leaves the same state on every file system.
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut stays = false;
         let mut has_changed = false;
         for (name, found) in entries {

@@ -360,7 +360,7 @@ impl<'a> Job<'a> {
         for chunk in &self.stored {
             let next = listed.get(listed.partition_point(|known| known.end < chunk.end));
             let is_covered = next.is_some_and(|known| known.first <= chunk.first);
-            // A run that does not compress must not make the backup unreadable for older releases.
+            // A run that does not compress adds no compressed chunk to its generation.
             let has_usable_form = self.copier.compresses || !chunk.is_compressed();
             if !is_covered && has_usable_form && self.is_on_primary(chunk)? {
                 others.push(*chunk);

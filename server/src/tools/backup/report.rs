@@ -65,7 +65,7 @@ fn compression(manifest: &Manifest) -> Option<String> {
     } else if manifest.has_compressed_chunks() {
         Some(format!(
             "The messages take {stored}. New files are plain, but older ones are still \
-             compressed, so releases before 0.7.0 cannot read the backup."
+             compressed."
         ))
     } else {
         None

@@ -91,7 +91,7 @@ pub(in crate::tools) fn run(args: &ReleaseArgs) -> Outcome<()> {
     }
     let path = format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]);
     let topic = match cluster.read(&path) {
-        // An older node hides the topic from a user who may only poll it.
+        // Apache Iggy hides the topic from a user who may only poll it.
         Err(error) if error.has_status(403) => Value::Null,
         record => record?,
     };

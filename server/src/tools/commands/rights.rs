@@ -158,7 +158,8 @@ impl Rights {
                 &OF_STREAM,
             );
             let ends_reading = self.consume.iter().any(|scope| scope.stream == *word);
-            // 0.3.0 added `read_stream` to every grant. It would let a revoked reader read on.
+            // A stored grant may have `read_stream`, as Apache Iggy needs. It would let a revoked
+            // reader read on.
             if ends_reading && !self.exact && count_granted(rights) == 1 {
                 rights["read_stream"] = false.into();
             }
@@ -173,7 +174,7 @@ impl Rights {
         Ok(())
     }
 
-    /// Says where an older node demands more of the official SDKs than these rights.
+    /// Says where an Apache Iggy node demands more of the official SDKs than these rights.
     pub(super) fn explain(&self, resolver: Resolver<'_>) {
         let readers = self.consume.iter().chain(&self.manage);
         let (narrow, whole): (Vec<_>, Vec<_>) = readers.partition(|scope| scope.topic.is_some());

@@ -94,7 +94,7 @@ impl Owner {
     fn unknown_logins(&self, cluster: &Cluster) -> Option<String> {
         let user = self.user.as_ref().map_or("me".to_owned(), Target::segment);
         let answer = cluster.read(&format!("/users/{user}/sessions"));
-        // A node of an older release has no such route, and records no logins.
+        // Apache Iggy has no such route, and records no logins.
         let sessions = match answer.ok().and_then(|it| it["unknown_logins"].as_u64()) {
             Some(0) => return None,
             Some(count) => format!("{count} of this user's sessions"),

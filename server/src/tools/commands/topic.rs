@@ -401,7 +401,7 @@ fn change_once(
         if now["created_at"] == seen["created_at"] && is_done(&now) {
             return Ok(Some(()));
         }
-        // Nodes before 0.5.0, which lack this ability too, ignore the conditions.
+        // Apache Iggy, which lacks this ability too, ignores the conditions.
         let older = || cluster.nodes_without(|node| node.ends_token_sessions);
         if matches!(error, Error::Uncertain(_)) && !older().is_empty() {
             return Err("a repeat could take effect twice".into());

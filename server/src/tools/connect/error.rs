@@ -14,7 +14,7 @@ pub(in crate::tools) type Outcome<T> = Result<T, Error>;
 
 /// What is said of a node that is [`Error::OutOfReach`].
 pub(in crate::tools) const NOT_ASKED: &str =
-    "was not asked: add its address to --address (from 0.2.0 on, a token does too)";
+    "was not asked: add its address to --address, or use a token";
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::tools) enum Error {

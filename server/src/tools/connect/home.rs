@@ -40,7 +40,7 @@ pub(in crate::tools) struct Profile {
     pub(in crate::tools) token: String,
     /// The name of a token that `biplane login` created, and so may delete.
     pub(in crate::tools) token_name: Option<String>,
-    /// Builds up to 0.6.0 neither write nor read this field.
+    /// A profile that 0.6.0 or an older release has stored lacks this field.
     #[serde(default)]
     pub(in crate::tools) other_nodes: OtherNodes,
     /// The cluster's identity at the login. Builds up to 0.7.0 neither write nor read it.

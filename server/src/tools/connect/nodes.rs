@@ -103,9 +103,6 @@ impl Cluster {
             .web
             .name_of(address)
             .unwrap_or_else(|| address.ip().to_string());
-        if node.mark.is_empty() {
-            return true;
-        }
         if address.port() == node.http && node.hosts.contains(&host) {
             self.web.balancers.record(address, false);
             return true;
@@ -169,40 +166,8 @@ impl Cluster {
     }
 
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
-        match self.at(address, Request::get(LIST)).await {
-            Err(error) if error.has_status(404) => self.list_of_earlier_release(address).await,
-            list => {
-                serde_json::from_value(list?).map_err(|_| Error::NoAnswer(Silence::at([address])))
-            }
-        }
-    }
-
-    /// Builds the list of nodes for an earlier release. Its nodes have no marks, relay no requests,
-    /// and cannot tell whether they are current.
-    async fn list_of_earlier_release(&self, address: SocketAddr) -> Outcome<NodeList> {
-        let own = self.at(address, Request::get("/status")).await?;
-        let metadata = self.at(address, Request::get("/cluster/metadata")).await?;
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let mut list = NodeList {
-            cluster: text(&metadata["name"]),
-            current: true,
-            ..NodeList::default()
-        };
-        for (replica_id, entry) in (0..).zip(metadata["nodes"].as_array().into_iter().flatten()) {
-            if entry["name"] == own["name"] {
-                list.node = replica_id;
-                list.primary = Some(replica_id);
-            }
-            let port = entry["endpoints"]["http"].as_u64();
-            list.nodes.push(Node {
-                name: text(&entry["name"]),
-                replica_id,
-                hosts: vec![text(&entry["ip"])],
-                http: port.and_then(|it| it.try_into().ok()).unwrap_or(0),
-                ..Node::default()
-            });
-        }
-        Ok(list)
+        let list = self.at(address, Request::get(LIST)).await?;
+        serde_json::from_value(list).map_err(|_| Error::NoAnswer(Silence::at([address])))
     }
 
     /// Succeeds if a majority has just confirmed the metadata of this node.
@@ -273,21 +238,12 @@ impl Cluster {
 
     async fn relay(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let target = relayed(node, request.target);
-        let out_of_reach = || Error::OutOfReach(node.name.clone());
-        let answer = if node.mark.is_empty() {
-            if self.seeds().len() < self.list().nodes.len() {
-                // Nodes without marks are of an earlier release, and relay nothing.
-                Err(out_of_reach())
-            } else {
-                Err(Error::NoAnswer(Silence::default()))
-            }
-        } else {
-            self.carry(node, request.to(&target)).await
-        };
-        match answer {
+        match self.carry(node, request.to(&target)).await {
             // Nodes without a common key refuse each other's logins.
-            Err(error) if error.has_status(401) && self.web.has_password() => Err(out_of_reach()),
-            // A carrier of an earlier release has no such route, and gives no error id.
+            Err(error) if error.has_status(401) && self.web.has_password() => {
+                Err(Error::OutOfReach(node.name.clone()))
+            }
+            // A carrier that runs Apache Iggy has no such route, and gives no error id.
             Err(Error::NoAnswer(_) | Error::Refused { status: 502, .. })
             | Err(Error::Refused {
                 status: 404, id: 0, ..
@@ -304,7 +260,7 @@ impl Cluster {
         }
     }
 
-    /// A node of 0.2.0 relays no request to itself, so a load balancer is asked for another.
+    /// After a quick 502, a load balancer is asked again, since it may pick another carrier.
     async fn carry(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let carrier = self.carrier();
         let send = || {
@@ -437,17 +393,12 @@ impl Cluster {
         }
         let is_given = self.seeds().contains(&address);
         match self.web.public(address, "/health/node", PROBE_LIMIT).await {
-            Ok((200, body)) if !node.mark.is_empty() => {
+            Ok((200, body)) => {
                 let told = parsed(&body);
                 let identities = self.web.identity.get().zip(told["identity"].as_str());
                 identities.map_or(is_given, |(meant, found)| is_same(meant, found))
                     && told["mark"] == *node.mark
                     && self.leads_only_to(node, address).await
-            }
-            // An earlier release has no marks.
-            Ok((200 | 404, _)) if is_given => {
-                let report = self.at(address, Request::get("/status")).await;
-                report.is_ok_and(|report| report["name"] == node.name)
             }
             Err(refusal @ Error::Tls(_)) => {
                 self.known.lock().untrusted.insert(node.replica_id, refusal);

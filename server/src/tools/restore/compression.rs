@@ -15,7 +15,6 @@ use super::record::{PartitionRecord, Record};
 use super::segmentation::SegmentRecord;
 use super::segments::Folder;
 use super::{Node, RestoreError};
-use crate::core::boot::levels;
 use crate::driver::storage::compression::{Form, names};
 use crate::tools::files::{self, FileError};
 use crate::tools::words;
@@ -44,16 +43,7 @@ impl Compression {
     /// Examines the locked folder of `node`, and updates [`Record::may_have_compressed`]. The
     /// caller must commit the record before it compresses a segment.
     pub(super) fn open(node: &Node, record: &mut Record) -> Result<Self, RestoreError> {
-        check_level(node, record)?;
-        let is_wanted = node.config.partition.compress;
-        if !(is_wanted && node.allows_level(levels::COMPRESSION)) {
-            if is_wanted {
-                words::complain(format_args!(
-                    "partition.compress needs feature level {}, and node.feature_level_max is \
-                     lower: nothing is compressed",
-                    levels::COMPRESSION
-                ));
-            }
+        if !node.config.partition.compress {
             record.may_have_compressed = has_compressed_files(&node.data, record)?;
             return Ok(Self::default());
         }
@@ -136,14 +126,6 @@ impl PartitionRecord {
     pub(super) fn closed(&self) -> &[SegmentRecord] {
         self.pieces.split_last().map_or(&[], |(_, closed)| closed)
     }
-}
-
-/// Refuses a folder whose node could not keep to its `node.feature_level_max`.
-pub(super) fn check_level(node: &Node, record: &Record) -> Result<(), RestoreError> {
-    if !node.allows_level(levels::COMPRESSION) && has_compressed_files(&node.data, record)? {
-        return Err(RestoreError::AboveLevel(node.data.clone()));
-    }
-    Ok(())
 }
 
 pub(super) fn has_compressed_files(root: &Path, record: &Record) -> Result<bool, FileError> {

@@ -7,7 +7,6 @@ use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
 use biplane_partition_plane::{ConsumerKey, Log};
 use biplane_wire::{GroupId, View, xxh3};
 
-use super::compression::has_compressed_files;
 use super::expiry::ExpiryForecast;
 use super::metadata::Restored;
 use super::round::Standby;
@@ -93,13 +92,8 @@ pub(super) fn finish(
     if let Some(record) = source.used_keys().encode() {
         target.write(UsedKeys::FILE, &record)?;
     }
-    let level = if jumps > 0 {
-        Some(levels::RESTORE_JUMPS)
-    } else {
-        has_compressed_files(target.root(), record)?.then_some(levels::COMPRESSION)
-    };
-    if let Some(level) = level {
-        let level = levels::record_of_restore(node.identity.replica_count, level);
+    if jumps > 0 {
+        let level = levels::record_of_restore(node.identity.replica_count);
         target.write(levels::RECORD_FILE, level.as_bytes())?;
     }
     let origin = Origin {

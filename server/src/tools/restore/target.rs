@@ -20,7 +20,7 @@ use super::record::Record;
 use super::segments::{Folder, disk_path, io_error};
 use super::standby_reader::StandbyReadError;
 use super::{Node, RestoreError};
-use crate::core::boot::formats::LEVELS_MARKER;
+use crate::core::boot::migrate;
 use crate::core::boot::{
     CLEAN_STOP, FRESH_UNFINISHED, Folder as _, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED, levels,
 };
@@ -73,11 +73,9 @@ impl State {
     pub(super) fn of(node: &Node) -> Result<Self, FileError> {
         let names = files::list(&node.data)?;
         let has = |name: &str| node.data.join(name).exists();
-        // Releases without this marker leave the file of an unused folder when they run. Later
-        // ones leave it only if their start fails.
+        // A start that has failed leaves the marker of an unused folder too.
         let runtime = &node.config.runtime.path;
-        let is_older = !has(&format!("{runtime}/{LEVELS_MARKER}"));
-        let has_run = is_older && (has(runtime) || has(REGISTRY_FILE)) || has_served(&node.data);
+        let has_run = migrate::has_run_without_levels(runtime, has) || has_served(&node.data);
         Ok(if has(FRESH_UNFINISHED) {
             Self::Taken
         } else if has(RESTORE_UNFINISHED) {

@@ -20,9 +20,9 @@ use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
 use super::Severity::{Bookkeeping, Data, Incomplete, Leftover, Misplaced, Tail, Unsynced};
-use super::older::{self, WithoutDerived};
+use super::older;
 use super::{Finding, Foreign, Origin, Partitions, Source, SourceError};
-use crate::core::boot::{self, formats};
+use crate::core::boot::{self, migrate};
 use crate::driver::node::root;
 use crate::driver::storage::file_disk::{FileView, LOCK};
 use crate::tools::files::{At as _, Lock, partition_folder};
@@ -70,8 +70,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     boot::levels::check(&files)
         .map_err(|error| error.source)
         .at(path)?;
-    let outdated = older::outdated_files(path);
-    let files: &dyn DiskView = &WithoutDerived(&files, &outdated);
+    let migration = older::migration(path);
+    let files: &dyn DiskView = &migration.view(&files);
     let replay = Replay::read(files).unwrap_or_else(|error| {
         findings.push(Finding::new(Data, None, error));
         Replay::default()
@@ -111,8 +111,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
     let foreign = Foreign::find(path, &metadata.state);
-    let stopped_cleanly =
-        !formats::ignored_clean_stop(&outdated) && path.join(boot::CLEAN_STOP).exists();
+    let stopped_cleanly = migration.trusts_clean_stop() && path.join(boot::CLEAN_STOP).exists();
     let of_tail = partitions.tail_damage();
     findings.extend(of_tail.map(|text| tail_finding(path, text, stopped_cleanly)));
     Ok(work(Source {
@@ -126,7 +125,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         partitions: &Node {
             stopped_cleanly,
             // The earliest release has no registry, and never runs above the first level.
-            has_run_no_partition: boot::levels::is_above_first(files)
+            has_run_no_partition: migrate::is_above_first_level(files)
                 && !path.join(REGISTRY_FILE).exists(),
             view: &view,
             partitions,

@@ -152,7 +152,7 @@ fn line(out: &mut String, node: &NodeStatus) {
     );
 }
 
-/// Older builds report no freeze.
+/// A node that gave no report counts as not frozen.
 fn is_frozen(freeze: &Value) -> bool {
     freeze["state"]
         .as_str()
@@ -180,7 +180,7 @@ fn freeze(out: &mut String, status: &ClusterStatus) {
     }
 }
 
-/// The cluster's level, and what keeps it there. Older builds report none.
+/// The cluster's level, and what keeps it there.
 fn feature_level(out: &mut String, status: &ClusterStatus) {
     let reports = status.nodes.iter().map(|node| node.field("/feature_level"));
     let rank = |report: &&Value| (number(&report["cluster"]), number(&report["build"]));
@@ -207,7 +207,6 @@ fn compression(out: &mut String, status: &ClusterStatus) {
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     let mut is_used = false;
     for node in &status.nodes {
-        // Older builds report none.
         let report = node.field("/compression");
         let Some(is_on) = report["enabled"].as_bool() else {
             continue;

@@ -196,7 +196,7 @@ fn a_change_that_the_caller_may_not_make_changes_nothing() {
 #[ignore = "slow: scripts/test-thorough"]
 fn an_option_beyond_the_feature_level_changes_nothing() {
     let mut cluster = Deployment::new(Setup::new(1));
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "2");
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "2");
     let site = Site::of(cluster);
     site.run("topic create s old");
     for (topic, entry, cause) in [

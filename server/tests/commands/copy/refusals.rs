@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::scene::{assert_copied, consumers, copy, inventory, send, send_to_all, site_with};
+use super::scene::{assert_copied, consumers, copy, inventory, send, send_to_all};
 use crate::commands::reach::forward;
 use crate::commands::site::{Site, assert_fails};
 
@@ -138,15 +138,9 @@ fn a_second_writer_and_a_replaced_source_are_noticed_by_the_next_run() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_target_that_cannot_take_a_copy_is_refused() {
-    let (old, mut new) = (Site::start(1), site_with("[node]\nfeature_level_max = 1"));
+    let (old, mut new) = (Site::start(1), Site::start(1));
     old.produce("s t --create", "one\n");
-    assert_refused(
-        &[&old, &new],
-        copy(&old, &new, "s t"),
-        1,
-        "needs feature level 2",
-    );
-    // A node of an older release does not announce conditional sends.
+    // Apache Iggy does not announce conditional sends.
     let node = new.cluster.ports(0).http.address;
     let swap = (
         "conditional_sends".to_owned(),

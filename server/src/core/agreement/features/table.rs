@@ -1,10 +1,12 @@
-//! Lists the features: behavior that a peer on an older release would misread, each with the
+//! Lists the features: behavior that Apache Iggy or an earlier release would misread, each with the
 //! requirement that the cluster must meet before a node uses it. That lets a cluster be upgraded
 //! node by node.
 //!
+//! Levels 1 to 4 stay distinct, because the folders of an earlier release open at their level, and
+//! keep its features until every node has reported.
+//!
 //! docs/protocol/features.md has the same table, and says what happens without each feature.
 
-use crate::core::agreement::report::Report;
 use crate::core::level::Level;
 
 /// Behavior that a node may use only if its peers understand it.
@@ -37,13 +39,14 @@ pub(in crate::core) enum Feature {
     StrictRetention,
     /// The `persisted` partitions of a single node share their syncs through mirrored redo files.
     SharedCommits,
-    /// A node may store segments as zstd files, which an older build would take for missing ones.
+    /// A node may store segments as zstd files.
     Compression,
-    /// A `persisted` topic accepts batches above 64 MiB, which an older backup could not log.
+    /// A `persisted` topic accepts batches above 64 MiB, which a backup of 0.7.0 could not log.
     LargePrepares,
-    /// A purge keeps the numbering of a partition with consumers. An older backup would restart it.
+    /// A purge keeps the numbering of a partition with consumers. A backup of 0.7.0 would restart
+    /// it.
     KeptNumbering,
-    /// An HTTP token must name its cluster, which the tokens of an older node do not.
+    /// An HTTP token must name its cluster, which the tokens of 0.7.0 do not.
     NamedTokens,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
@@ -61,23 +64,31 @@ pub(in crate::core) enum Feature {
     EagerTransfers,
 }
 
-/// Tests whether the sender of a report has a feature. A peer that sends no reports has none.
-pub(super) type Predicate = fn(&Report) -> bool;
-
-/// What the cluster must satisfy before a node uses a feature.
+/// What the cluster must satisfy before a node uses a feature. Apart from a level, that depends
+/// only on which peers run Biplane, as opposed to Apache Iggy.
 #[derive(Clone, Copy)]
 pub(super) enum Requirement {
     /// The cluster has reached this level, and no node was last seen with a build below it. Every
     /// change of stored data needs a level, because absent nodes receive that data later.
     Level(Level),
     /// Every configured peer has reported the feature since this node started.
-    Roster(Predicate),
+    Roster,
     /// A majority has the feature, and no peer is known to lack it.
-    Majority(Predicate),
+    Majority,
     /// Every connected peer has the feature.
-    Connected(Predicate),
+    Connected,
     /// The other end of the link in question has the feature.
-    Link(Predicate),
+    Link,
+}
+
+impl Requirement {
+    /// Returns the level of the first build that has a feature with this requirement.
+    pub(super) fn build_level(self) -> Level {
+        match self {
+            Self::Level(level) => level,
+            Self::Roster | Self::Majority | Self::Connected | Self::Link => Level::FIRST,
+        }
+    }
 }
 
 impl Feature {
@@ -117,10 +128,6 @@ impl Feature {
     #[rustfmt::skip]
     pub(super) fn name_and_requirement(self) -> (&'static str, Requirement) {
         use Requirement::{Connected, Link, Majority, Roster};
-        let knows_level_1: Predicate = |report| report.build_level() >= Level(1);
-        let sends_reports: Predicate = |_| true;
-        let serves_v12: Predicate = |report| report.serves_v12;
-        let has_barriers: Predicate = |report| report.has_barriers;
         match self {
             Self::RetentionMarkers => ("retention markers",    Requirement::Level(Level(1))),
             Self::Jumps            => ("offset jumps",         Requirement::Level(Level(1))),
@@ -135,16 +142,16 @@ impl Feature {
             Self::RecordedLogins   => ("recorded logins",      Requirement::Level(Level(4))),
             Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
             Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
-            Self::Compression      => ("compression", Requirement::Level(Level::COMPRESSION)),
+            Self::Compression      => ("compression",          Requirement::Level(Level(5))),
             Self::LargePrepares    => ("large prepares",       Requirement::Level(Level(6))),
             Self::KeptNumbering    => ("kept numbering",       Requirement::Level(Level(6))),
             Self::NamedTokens      => ("named tokens",         Requirement::Level(Level(6))),
-            Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
-            Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
-            Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),
-            Self::PurgeMarkers     => ("purge markers",        Connected(sends_reports)),
-            Self::Barriers         => ("barriers",             Link(has_barriers)),
-            Self::EagerTransfers   => ("eager transfers",      Link(knows_level_1)),
+            Self::DeepPipelines    => ("deep pipelines",       Roster),
+            Self::TimedRoutes      => ("timed routes",         Majority),
+            Self::ClientProtocol12 => ("client protocol 0.12", Connected),
+            Self::PurgeMarkers     => ("purge markers",        Connected),
+            Self::Barriers         => ("barriers",             Link),
+            Self::EagerTransfers   => ("eager transfers",      Link),
         }
     }
 }

@@ -61,9 +61,8 @@ impl HistoryClaim {
             _ if self.has_had_older || other.accepts_any_id => true,
             (Some(_), _) => self.history.compare(proposed) == Kinship::Same,
             (None, Some(_)) => true,
-            // Release 0.3.0 keeps no history id: it reports even a confirmed one only as the
-            // identity in its level record, which linked nodes merge. So two different identities
-            // count as two histories.
+            // A folder of release 0.3.0 has no history id, only the identity in its level record,
+            // which linked nodes merge. So two different identities count as two histories.
             (None, None) => self.accepts_any_id || own.compare(proposed) != Kinship::Other,
         }
     }
@@ -120,12 +119,12 @@ mod tests {
         };
         let history = History::with_id(Some(7));
         let started_new = HistoryClaim::new(history, &with_identity(7, false));
-        let upgraded = HistoryClaim::new(history, &LevelRecord::of_older_build(true));
+        let upgraded = HistoryClaim::new(history, &LevelRecord::of_older_build(Level::FIRST));
         for (record, joins) in [
             (with_identity(7, false), true),
             (with_identity(8, true), true),
             (with_identity(8, false), false),
-            (LevelRecord::of_older_build(true), false),
+            (LevelRecord::of_older_build(Level::FIRST), false),
         ] {
             let data = HistoryClaim::new(History::default(), &record);
             assert_eq!(
@@ -148,7 +147,10 @@ mod tests {
             HistoryClaim::new(History::default(), &record)
         };
         let own = of(7, false);
-        let unknown = HistoryClaim::new(History::default(), &LevelRecord::of_older_build(true));
+        let unknown = HistoryClaim::new(
+            History::default(),
+            &LevelRecord::of_older_build(Level::FIRST),
+        );
         for (other, is_compatible) in [
             (own, true),
             (of(8, true), true),

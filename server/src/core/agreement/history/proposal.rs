@@ -36,8 +36,8 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
     let ballot = |report: &Report| report.lineage?.ballot;
-    // Older builds send no ballots. They count for proposing, because the operator's commands need
-    // an identity beside such builds too. They do not count for confirming.
+    // A report without a history has no ballot. It counts for proposing, because the operator's
+    // commands need an identity in any case, but not for confirming.
     let is_in_view = |report: &Report| {
         report.lineage.is_none() || ballot(report).is_some_and(|theirs| theirs.view == own.view)
     };
@@ -47,10 +47,10 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let record = features.record_mut();
     let proposal = ClusterIdentity::propose(replica, record.identity);
     record.identity = Some(proposal);
-    // A cluster that can still be downgraded to release 0.2.0 would lose its identity there, and
-    // confirm another one later. So confirmation waits until that is ruled out: the cluster is at
-    // its first boot (`is_founding`), has never had such a build (`is_complete`), or has a higher
-    // feature level than that release.
+    // Apache Iggy stores no identity, so a cluster that may still have such nodes could lose its
+    // identity, and confirm another one later. So confirmation waits until that is ruled out: the
+    // cluster is at its first boot (`is_founding`), has never had such a build (`is_complete`), or
+    // has reached `HISTORY_LEVEL`.
     let is_permanent =
         nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =

@@ -3,13 +3,13 @@
 //! The resulting [`Relation`] decides whether the two nodes may replicate with each other. The
 //! decision is a pure function, so that the tests below can list its cases.
 //!
-//! An *older build* here is one below `HISTORY_LEVEL`.
+//! An *older build* here is one below `HISTORY_LEVEL`, such as Apache Iggy.
 
 use biplane_wire::ReplicaId;
 
 use super::claim::{HISTORY_LEVEL, HistoryClaim};
 use crate::core::agreement::peers::{Peer, Relation};
-use crate::core::level::{Level, LevelRecord};
+use crate::core::level::LevelRecord;
 
 /// What this node's data folder contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +32,6 @@ pub(super) struct LocalContext<'a> {
     pub(super) claim: HistoryClaim,
     /// This node's level record.
     pub(super) record: &'a LevelRecord,
-    /// The setting `node.feature_level_max`, which caps the feature level.
-    pub(super) level_max: Option<Level>,
 }
 
 /// The facts about a peer that the decision uses.
@@ -97,11 +95,10 @@ impl LocalContext<'_> {
     /// cluster was below level 2.
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
-        let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
         // A *mixed* cluster may still have nodes on older builds.
         let is_mixed = self.folder != FolderState::Unused
             && record.level < HISTORY_LEVEL
-            && (is_capped || !record.is_complete());
+            && !record.is_complete();
         let was_seen = |(node, build)| node == peer && build < HISTORY_LEVEL;
         self.claim.history.origin.is_none() || is_mixed || record.builds().any(was_seen)
     }
@@ -116,6 +113,7 @@ mod tests {
     };
     use super::Relation::{Empty, Foreign, Joinable, Same};
     use super::*;
+    use crate::core::level::Level;
 
     const PEER: ReplicaId = ReplicaId(1);
 
@@ -180,7 +178,6 @@ mod tests {
                     folder,
                     claim,
                     record,
-                    level_max: None,
                 };
                 let found = peers.map(|theirs| own.relation(PeerData::Data(theirs)));
                 assert_eq!(found, expected, "row {row}, {folder:?}");
@@ -197,7 +194,7 @@ mod tests {
 
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
-        let mut upgraded = LevelRecord::of_older_build(true);
+        let mut upgraded = LevelRecord::of_older_build(Level::FIRST);
         upgraded.level = HISTORY_LEVEL;
         let records = [
             upgraded,
@@ -219,7 +216,6 @@ mod tests {
                         folder,
                         claim: claim(id, None, record),
                         record,
-                        level_max: None,
                     };
                     own.relation(PeerData::OlderData(PEER))
                 });
@@ -230,7 +226,6 @@ mod tests {
 
     #[test]
     fn after_a_restore_older_data_fits_only_if_it_may_have_joined_since() {
-        let capped = Some(Level::FIRST);
         let seen = |node, build| {
             let mut record = record_without_older_builds(HISTORY_LEVEL);
             record.record_build(node, build);
@@ -240,51 +235,34 @@ mod tests {
             (
                 record_without_older_builds(Level::FIRST),
                 None,
-                None,
                 [Foreign; 3],
-            ),
-            (
-                record_without_older_builds(Level::FIRST),
-                Some(HISTORY_LEVEL),
-                None,
-                [Foreign; 3],
-            ),
-            (
-                record_without_older_builds(Level::FIRST),
-                capped,
-                None,
-                [Same, Foreign, Same],
-            ),
-            (
-                record_without_older_builds(Level::FIRST),
-                capped,
-                Some(7),
-                [Same, Foreign, Same],
             ),
             (
                 record_without_older_builds(HISTORY_LEVEL),
-                capped,
                 None,
                 [Foreign; 3],
             ),
             (
-                LevelRecord::of_older_build(true),
-                None,
+                LevelRecord::of_older_build(Level::FIRST),
                 None,
                 [Same, Foreign, Same],
             ),
-            (seen(PEER, Level::FIRST), None, None, [Same; 3]),
-            (seen(PEER, Level::FIRST), None, Some(7), [Foreign; 3]),
-            (seen(PEER, HISTORY_LEVEL), None, None, [Foreign; 3]),
-            (seen(ReplicaId(2), Level::FIRST), None, None, [Foreign; 3]),
+            (
+                LevelRecord::of_older_build(Level::FIRST),
+                Some(7),
+                [Same, Foreign, Same],
+            ),
+            (seen(PEER, Level::FIRST), None, [Same; 3]),
+            (seen(PEER, Level::FIRST), Some(7), [Foreign; 3]),
+            (seen(PEER, HISTORY_LEVEL), None, [Foreign; 3]),
+            (seen(ReplicaId(2), Level::FIRST), None, [Foreign; 3]),
         ];
-        for (row, (record, level_max, id, expected)) in rows.into_iter().enumerate() {
+        for (row, (record, id, expected)) in rows.into_iter().enumerate() {
             let found = [Used, Unused, EmptyWithHistory].map(|folder| {
                 let own = LocalContext {
                     folder,
                     claim: claim(id, Some(1), &record),
                     record: &record,
-                    level_max,
                 };
                 own.relation(PeerData::OlderData(PEER))
             });

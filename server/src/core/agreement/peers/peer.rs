@@ -21,8 +21,8 @@ const FIRST_REPORT_TICKS: u64 = ticks_from_secs(2);
 pub(super) enum PeerKind {
     /// It has neither answered the peer query nor sent a report yet.
     Unknown,
-    /// It is an older peer, which sends no reports. `has_data` says whether it had committed an op
-    /// when it answered.
+    /// It is an Apache Iggy peer, which sends no reports. `has_data` says whether it had committed
+    /// an op when it answered.
     Older { has_data: bool },
     /// It sends and accepts reports.
     Reporting,
@@ -138,7 +138,6 @@ impl Peer {
             .as_ref()
             .filter(|_| self.unreported_since.is_none())?;
         Some(PeerLinkReport {
-            waits: report.condition.waits,
             outbound_links: report.outlets.as_ref(),
             round_trip_micros: self.round_trips.micros(),
             least_round_trip_micros: self.round_trips.least_micros(),
@@ -152,7 +151,7 @@ impl Peer {
         record.unwrap_or_default()
     }
 
-    /// Returns whether the process on the current link has a feature. An older peer has none.
+    /// Returns whether the process on the current link has a feature. Apache Iggy has none.
     pub(in crate::core::agreement) fn support(
         &self,
         has_feature: impl Fn(&Report) -> bool,
@@ -169,7 +168,7 @@ impl Peer {
         }
     }
 
-    /// Whether the peer is linked, sends no reports, and is not foreign.
+    /// Whether the peer is linked, is not foreign, and sends no reports, as Apache Iggy does.
     pub(in crate::core::agreement) fn is_older(&self) -> bool {
         self.is_linked && !self.is_foreign() && self.sends_no_reports()
     }
@@ -198,7 +197,7 @@ impl Peer {
         matches!(self.kind, PeerKind::Older { .. })
     }
 
-    /// Whether the peer has data: by its last report, or for an older peer by whether it had
+    /// Whether the peer has data: by its last report, or for an Apache Iggy peer by whether it had
     /// committed an op when its link began.
     pub(in crate::core::agreement) fn has_data(&self) -> bool {
         self.kind == PeerKind::Older { has_data: true }

@@ -113,8 +113,8 @@ impl SettingsComparison {
         if own.is_empty {
             let differing = other_key.union(comparison.other_root);
             comparison.trusted = same.minus(differing).minus(undecided);
-            // A peer with data, also a foreign one, prevents a first boot. An older peer sends no
-            // reports, so the replica is left to judge by its answers.
+            // A peer with data, also a foreign one, prevents a first boot. An Apache Iggy peer
+            // sends no reports, so the replica is left to judge by its answers.
             let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_foreign);
             comparison.may_conclude = is_first || peers.iter().any(|it| it.is_older());
             comparison.is_misconfigured = !differing.union(other_node_count).is_empty();

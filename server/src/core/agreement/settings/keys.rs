@@ -275,7 +275,7 @@ impl Keys {
             }
             Wait::Level => (
                 "a change of the key needs feature level 3".to_owned(),
-                "swap this node's keys back; upgrade all nodes, and remove node.feature_level_max",
+                "swap this node's keys back; upgrade and start all nodes",
             ),
         };
         let message =

@@ -3,7 +3,7 @@
 //! That command leaves a file in the folder of a stopped node. After its start, the node asks in
 //! its reports to become the metadata primary. As primary it proposes an ordinary change of the
 //! password. If root is inactive, it then ends root's sessions and tokens, and activates it, unless
-//! an older node would go on accepting those tokens. Last, it removes the file.
+//! an Apache Iggy node would go on accepting those tokens. Last, it removes the file.
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::users::ROOT_USER_ID;

@@ -18,8 +18,6 @@ pub(in crate::core::agreement) enum FileQueue {
     DiskTestWrite = 1,
     /// The view floor.
     ViewFloor = 2,
-    /// An empty file that tells release 0.2.0 that offset jumps are in use.
-    OffsetJumpsFlag = 3,
     /// The level record, `roster.level`.
     LevelRecord = 4,
     /// Counters that only rise, by which nodes detect that a data folder is an old copy.

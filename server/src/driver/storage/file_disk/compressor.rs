@@ -61,7 +61,6 @@ struct Figures {
     /// Plain minus stored bytes. Patches can make a file larger than its plain form.
     saved_bytes: i64,
     waiting_bytes: u64,
-    has_compressed_files: bool,
     warnings: Vec<OperatorWarning>,
 }
 
@@ -156,20 +155,8 @@ impl Compressor {
         }
     }
 
-    /// `is_level_stored` says whether builds without compression refuse the folder.
-    pub(crate) fn warnings(&self, is_level_stored: bool) -> Vec<OperatorWarning> {
-        let figures = self.shared.figures.lock();
-        // An operator has copied such files into the folder, or `roster.level` was lost.
-        let unprotected = (figures.has_compressed_files && !is_level_stored).then(|| {
-            OperatorWarning::new(
-                "compressed_below_level",
-                "the data folder has compressed segments, but not feature level 5".to_owned(),
-                "start no older build on it, which would take them for missing; upgrade all nodes, \
-                 and remove node.feature_level_max",
-            )
-        });
-        let warnings = figures.warnings.iter().cloned();
-        warnings.chain(unprotected).collect()
+    pub(crate) fn warnings(&self) -> Vec<OperatorWarning> {
+        self.shared.figures.lock().warnings.clone()
     }
 
     /// Cancels the running job. One that hangs in a system call is left behind, which is as safe as

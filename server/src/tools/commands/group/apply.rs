@@ -20,7 +20,8 @@ pub(super) fn moves(
     explain: impl Fn(Error) -> Error,
 ) -> Outcome<()> {
     let target = format!("{}/offsets", group.path());
-    // Moves to the start come first, so that an older cluster refuses before anything has moved.
+    // Moves to the start come first, so that a cluster with Apache Iggy refuses before anything has
+    // moved.
     let mut moves = Vec::from_iter(moves);
     moves.sort_by_key(|step| step.to > 0);
     let next_offset = |step: &&Move| match step.to {
@@ -34,10 +35,7 @@ pub(super) fn moves(
             cluster.change(&group.topic_record, "PUT", &target, &body)
         };
         let written = write(&offsets[done]).or_else(|error| {
-            // 0.2.0 takes only a number.
-            let is_older =
-                error.has_status(422) || error.code() == Some(ErrorCode::FeatureUnavailable);
-            if !is_older || offsets[done].is_u64() {
+            if error.code() != Some(ErrorCode::FeatureUnavailable) || offsets[done].is_u64() {
                 return Err(error);
             }
             offsets.truncate(done);

@@ -356,7 +356,6 @@ impl Runner {
         *self.shared.figures.lock() = Figures {
             saved_bytes: self.backlog.saved_bytes(),
             waiting_bytes: self.backlog.waiting_bytes(),
-            has_compressed_files: self.backlog.has_compressed_files(),
             warnings,
         };
     }

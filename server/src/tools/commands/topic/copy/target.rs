@@ -14,9 +14,9 @@ use super::positions::Positions;
 use crate::core::options::{KEEP_UNREAD, RESIZE, RETENTION_MODE, STRICT};
 use crate::tools::commands::topic::declared::{EXPIRY, SIZE_LIMIT};
 use crate::tools::commands::topic::{Limits, Shape, change_once, ensure};
-use crate::tools::commands::topic_address::{FAILOVER_TIMEOUT, TopicAddress};
+use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::connect::{Cluster, Error};
-use crate::tools::status::table::{items, number};
+use crate::tools::status::table::number;
 use crate::tools::words;
 
 /// The level from which a cluster stores external offsets.
@@ -28,27 +28,15 @@ pub(super) fn below_feature_level() -> Failure {
     ))
 }
 
-/// Refuses a cluster that cannot check the condition of a send, or cannot store a checkpoint.
+/// Refuses a cluster that cannot check the condition of a send.
 pub(super) fn check_cluster(cluster: &Cluster) -> Result<()> {
     let older = cluster.nodes_without(|node| node.conditional_sends);
     if !older.is_empty() {
         return Err(Failure::of_target(format!(
-            "these nodes run an older release, which cannot take a copy: {}. Upgrade them first",
+            "these nodes run Apache Iggy or an older release, which cannot take a copy: {}. \
+             Upgrade them first",
             older.join(", ")
         )));
-    }
-    // A refused request would count towards an alert, so the rights are read first. A user without
-    // this right gets the refusal at the first checkpoint.
-    let read = |path| cluster.with_retries(FAILOVER_TIMEOUT, || cluster.read(path));
-    let rights = read("/users/me").map_err(Failure::Target)?["permissions"]["global"].take();
-    if rights["read_servers"] == true || rights["manage_servers"] == true {
-        let level = read("/status").map_err(Failure::Target)?["feature_level"].take();
-        // A cluster that has just started raises its level within seconds.
-        let is_capped =
-            items(&level["obstacles"]).any(|it| it.to_string().contains("feature_level_max"));
-        if number(&level["cluster"]) < FEATURE_LEVEL_MIN && is_capped {
-            return Err(below_feature_level());
-        }
     }
     Ok(())
 }
