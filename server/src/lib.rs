@@ -1,6 +1,6 @@
 //! # biplane-server
 //!
-//! A Biplane node: a [`core`] without IO that joins the two planes, and around it the sockets,
+//! A Biplane node: a [`core`](crate::core) without IO that joins the two planes, and around it the sockets,
 //! files, clocks, threads, configuration and command line.
 //!
 //! ```text
@@ -9,13 +9,13 @@
 //!  peers   ─► peer ───────┘          └──────────┘          └─► peer ───────► peers
 //! ```
 //!
-//! The source has four modules, and each imports only those above it in this table. The last two
-//! are private, and their public parts are re-exported here.
+//! Each module imports only those above it in this table. The first two are the crate
+//! `biplane-server-core`. The last two are private, and their public parts are re-exported here.
 //!
 //! | Module | Contains |
 //! |---|---|
 //! | [`config`] | the configuration file and the environment as typed settings, and their rules |
-//! | [`core`] | the node without IO |
+//! | [`core`](crate::core) | the node without IO |
 //! | `driver` | sockets, files, clocks and threads around the core; its loop is [`node`] |
 //! | `tools` | the subcommands of `biplane`, `serve` included; only with the feature `binary` |
 //!
@@ -35,13 +35,12 @@
     allow(dead_code, unused_imports, unused_macros)
 )]
 
-pub mod config;
-pub mod core;
 #[macro_use]
 mod driver;
 #[cfg(feature = "binary")]
 mod tools;
 
+pub use biplane_server_core::{self as core, config};
 pub use driver::node;
 pub use driver::os::runtime;
 #[cfg(feature = "binary")]

@@ -39,12 +39,12 @@ const CRATES: &[(&str, &[&str], bool)] = &[
             "state-transfer",
             "metadata-plane",
             "partition-plane",
-            "server",
+            "server-core",
         ],
         false,
     ),
     (
-        "server",
+        "server/core",
         &[
             "wire",
             "vsr",
@@ -57,12 +57,23 @@ const CRATES: &[(&str, &[&str], bool)] = &[
         ],
         false,
     ),
+    (
+        "server",
+        &[
+            "wire",
+            "vsr",
+            "handshake",
+            "journal",
+            "metadata-plane",
+            "partition-plane",
+            "server-core",
+        ],
+        false,
+    ),
 ];
 
-/// The modules of `server/src` from the bottom up. Each imports only those before it.
+/// The modules of `server/src` from the bottom up. Each imports only those before it, and the core.
 const SERVER_LAYERS: &[&str] = &[
-    "config",
-    "core",
     "driver::os",
     "driver::net",
     "driver::limits",
@@ -261,9 +272,18 @@ fn impurities(sources: Vec<PathBuf>, allowed: &[&str]) -> Vec<String> {
     problems
 }
 
-/// The file of a module of the server, and those in its folder.
+/// The folder of a module of the server, or of the core's crate if its path begins with `core::`.
+fn folder_of(module: &str) -> PathBuf {
+    let (sources, module) = match module.strip_prefix("core::") {
+        Some(module) => ("server/core/src", module),
+        None => ("server/src", module),
+    };
+    root().join(sources).join(module.replace("::", "/"))
+}
+
+/// The file of a module, and those in its folder.
 fn sources_of(module: &str) -> Vec<PathBuf> {
-    let folder = root().join("server/src").join(module.replace("::", "/"));
+    let folder = folder_of(module);
     let mut sources = files(&folder, &[".rs"]);
     sources.push(folder.with_extension("rs"));
     sources
@@ -271,8 +291,11 @@ fn sources_of(module: &str) -> Vec<PathBuf> {
 
 #[test]
 fn the_node_core_has_no_io() {
+    let config = sources_of("core::config");
+    let mut sources = files(&root().join("server/core/src"), &[".rs"]);
+    sources.retain(|file| !config.contains(file));
     // Addresses are values, and one test collects log lines behind a mutex.
-    report(&impurities(sources_of("core"), &["std::net", "Mutex"]));
+    report(&impurities(sources, &["std::net", "Mutex"]));
 }
 
 /// Methods in a second file would need the fields of their type opened to all handlers.
@@ -282,7 +305,7 @@ fn the_client_router_and_its_context_have_one_file_each() {
         let is_impl = |line: &str| line.starts_with("impl") && contains_word(line, name);
         let mut found = sources_of("core::clients");
         found.retain(|file| read(file).lines().any(is_impl));
-        assert_eq!(found, [root().join("server/src/core/clients").join(home)]);
+        assert_eq!(found, [root().join("server/core/src/clients").join(home)]);
     }
 }
 
@@ -293,9 +316,8 @@ fn the_server_imports_only_downward() {
     for (index, layer) in SERVER_LAYERS.iter().enumerate() {
         // A path through a re-export of `lib.rs` hides its layer, and is refused too.
         let is_allowed = |path: &str| {
-            SERVER_LAYERS[..=index]
-                .iter()
-                .any(|it| path.starts_with(it))
+            let mut allowed = ["config", "core"].iter().chain(&SERVER_LAYERS[..=index]);
+            allowed.any(|it| path.starts_with(it))
         };
         for file in sources_of(layer) {
             for (number, line) in read(&file).lines().enumerate() {
@@ -316,6 +338,21 @@ fn the_server_imports_only_downward() {
         }
     }
     report(&problems);
+}
+
+#[test]
+fn the_configuration_imports_nothing_of_the_core() {
+    for file in sources_of("core::config") {
+        let text = read(&file);
+        let mut paths = text
+            .lines()
+            .flat_map(|it| code_of(it).split("crate::").skip(1));
+        assert!(
+            paths.all(|it| it.starts_with("config")),
+            "{}",
+            file.display()
+        );
+    }
 }
 
 #[test]
@@ -395,8 +432,8 @@ fn every_test_file_is_part_of_its_binary() {
     let mut problems = Vec::new();
     for (name, ..) in CRATES {
         let folder = root().join(name).join("tests");
-        let main = read(&folder.join("main.rs"));
         for file in files(&folder, &[".rs"]) {
+            let main = read(&folder.join("main.rs"));
             let module = file.file_stem().expect("a name").to_string_lossy();
             let is_named = module == "main" || main.contains(&format!("mod {module};"));
             if file.parent() == Some(&folder) && !is_named {

@@ -22,9 +22,9 @@ use biplane_journal::DiskView;
 use biplane_metadata_plane::snapshot::{TableImage, decode_snapshot, encode_snapshot};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane as partition;
-use biplane_server::core::boot::{self, Folder};
-use biplane_server::core::network::{Ended, LinkLoad};
-use biplane_server::core::{ClientInput, Core, Input, Job, JobResult, OpenFailure, Output, Setup};
+use biplane_server_core::boot::{self, Folder};
+use biplane_server_core::network::{Ended, LinkLoad};
+use biplane_server_core::{ClientInput, Core, Input, Job, JobResult, OpenFailure, Output, Setup};
 use biplane_vsr::{Durability, Replica, Unready};
 use biplane_wire::{ClientId, GroupId, Operation, ReplicaId, xxh3};
 

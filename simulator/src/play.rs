@@ -8,7 +8,7 @@ mod broken_disks;
 mod folders;
 
 use biplane_journal::{DiskPath, DiskView};
-use biplane_server::core::boot::OrderKind;
+use biplane_server_core::boot::OrderKind;
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, View};
 

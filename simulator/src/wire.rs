@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use biplane_server::core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
+use biplane_server_core::network::{Ended, LinkLoad, Moved, Queued, Scheduler};
 use biplane_wire::marks::Mark;
 use biplane_wire::{Command, Message, decode_replica};
 

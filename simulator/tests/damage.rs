@@ -17,7 +17,7 @@ mod start;
 
 use std::collections::BTreeSet;
 
-use biplane_server::core::file_kinds::FileKind;
+use biplane_server_core::file_kinds::FileKind;
 
 use self::harm::{Case, Harm};
 use self::scene::{Ending, Scene};

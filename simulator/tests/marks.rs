@@ -282,7 +282,7 @@ const FLOORS: &[(&str, u64)] = &[
 
 /// The variants of the core's inputs, by the names under which a node counts them.
 fn inputs_of_the_core() -> Vec<String> {
-    let source = include_str!("../../server/src/core/io.rs");
+    let source = include_str!("../../server/core/src/io.rs");
     let mut names = Vec::new();
     for kind in ["Input", "ClientInput"] {
         let (_, rest) = source

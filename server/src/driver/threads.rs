@@ -15,7 +15,7 @@
 //! the core steps it on the loop's thread. With enough work, the core *lends* it: it moves the
 //! shard and its queued inputs into a `ShardJob`, which shares nothing with the core.
 //!
-//! `core/shards.rs` decides when to lend. The event loop passes the job to [`Threads::call`], and
+//! The core decides when to lend. The event loop passes the job to [`Threads::call`], and
 //! returns the result to the core.
 //!
 //! # Example

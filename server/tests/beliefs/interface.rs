@@ -21,7 +21,7 @@ const OTHERS: &[&str] = &[
     // Its own tests move a stand-in for `/sys`.
     "server/src/driver/os/platform/linux/cache_id.rs",
     // It orders them.
-    "server/src/core/disk/scheduler.rs",
+    "server/core/src/disk/scheduler.rs",
     // The uncommitted or torn tail of a log.
     "journal/src/wal/work.rs",
     // Redo files, once their writes are synced in place.
@@ -29,8 +29,8 @@ const OTHERS: &[&str] = &[
     // Marks and orders; damaged metadata and redo files.
     "metadata-plane/src/plane/recovery_mark.rs",
     "metadata-plane/src/plane/open.rs",
-    "server/src/core/agreement/small_file.rs",
-    "server/src/core/boot",
+    "server/core/src/agreement/small_file.rs",
+    "server/core/src/boot",
     // Temporary files, a key, and the server's own logs.
     "server/src/driver/connection/quic_reset.rs",
     "server/src/driver/observe/files.rs",
@@ -53,7 +53,7 @@ fn nothing_is_removed_outside_the_interface() {
     for file in files(&root(), &[".rs"]) {
         let relative = file.strip_prefix(root()).unwrap();
         let name = relative.to_string_lossy();
-        let is_shipped = name.split('/').nth(1) == Some("src")
+        let is_shipped = name.split('/').any(|part| part == "src")
             && !name.starts_with("simulator/")
             && !is_test(relative);
         let may = name == INTERFACE || OTHERS.iter().any(|other| name.starts_with(other));

@@ -1,6 +1,6 @@
 //! The order within a folder of the server: data below, handlers above, and no import circle.
 
-use super::{code_of, read, report, root, sources_of};
+use super::{code_of, folder_of, read, report, sources_of};
 
 /// Each folder with its modules from the bottom up. A module imports only those before it. A name
 /// with a capital is a type of the folder's own file, which the later modules extend.
@@ -73,7 +73,7 @@ fn modules_of_a_folder_import_only_downward() {
     let mut problems = Vec::new();
     for (folder, rows) in FOLDERS {
         let order: Vec<&str> = rows.iter().flat_map(|row| row.split(' ')).collect();
-        let path = root().join("server/src").join(folder.replace("::", "/"));
+        let path = folder_of(folder);
         let mut unchecked = sources_of(folder);
         unchecked.retain(|file| file.starts_with(&path));
         for (index, module) in order.iter().enumerate() {
@@ -82,7 +82,7 @@ fn modules_of_a_folder_import_only_downward() {
             }
             for file in sources_of(&format!("{folder}::{module}")) {
                 let depth = file.components().count() - path.components().count();
-                for name in imports(&read(&file), folder, depth) {
+                for name in imports(&read(&file), folder.trim_start_matches("core::"), depth) {
                     if !order[..=index].contains(&name.as_str()) {
                         problems.push(format!("{} imports {name}", file.display()));
                     }

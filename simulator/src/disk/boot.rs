@@ -3,7 +3,7 @@
 use std::io;
 
 use biplane_journal::{DiskOp, DiskPath, DiskView};
-use biplane_server::core::boot::Folder;
+use biplane_server_core::boot::Folder;
 
 use super::{CrashMode, VirtualDisk, failure};
 

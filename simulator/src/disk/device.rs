@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use biplane_journal::{Chunk, DiskOp, DiskRequest};
-use biplane_server::core::disk::{Job, Scheduler, SyncTotals};
+use biplane_server_core::disk::{Job, Scheduler, SyncTotals};
 
 use super::VirtualDisk;
 use crate::prng::Prng;
@@ -80,8 +80,10 @@ impl Device {
         if !speed.can_share {
             scheduler.stop_sharing();
         }
-        let mut syncs = SyncTotals::default();
-        syncs.can_share = speed.can_share;
+        let syncs = SyncTotals {
+            can_share: speed.can_share,
+            ..SyncTotals::default()
+        };
         Self {
             speed,
             scheduler,
@@ -125,9 +127,11 @@ impl VirtualDisk {
 
     /// A disk without a speed syncs any number of files at once.
     pub(crate) fn sync_totals(&self) -> SyncTotals {
-        let mut unlimited = SyncTotals::default();
-        unlimited.can_share = true;
-        unlimited.shared_files = 1;
+        let unlimited = SyncTotals {
+            can_share: true,
+            shared_files: 1,
+            ..SyncTotals::default()
+        };
         self.device
             .as_ref()
             .map_or(unlimited, |device| device.syncs)
@@ -174,7 +178,6 @@ impl VirtualDisk {
             let requests = match job {
                 Job::One(request) => vec![request],
                 Job::Shared(requests) => requests,
-                _ => unreachable!("the scheduler has no other job"),
             };
             let ops = requests.iter().map(|request| &request.op);
             let transfer = Transfer {

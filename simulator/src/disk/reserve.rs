@@ -2,7 +2,7 @@
 //! still record views, metadata and deletions.
 
 use biplane_journal::DiskOp;
-use biplane_server::core::disk::reserve_floor;
+use biplane_server_core::disk::reserve_floor;
 
 /// What a real node reserves on a file system of 100 MiB.
 const RESERVE_BYTES: u64 = 1 << 20;

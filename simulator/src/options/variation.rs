@@ -1,7 +1,7 @@
 //! The part of [`Options`] that says how the nodes of a run are set up and operated. It is drawn
 //! after the rest has been set, because some draws depend on it.
 
-use biplane_server::core::SHARDS_MAX;
+use biplane_server_core::SHARDS_MAX;
 
 use super::Options;
 use crate::disk::Speed;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_server::core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
+use biplane_server_core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
 use biplane_wire::request::AttachConsumerSession;
 use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
 use biplane_wire::{

@@ -6,7 +6,7 @@ use biplane_journal::DiskPath;
 use biplane_metadata_plane::options::{Durability as TopicDurability, TopicSettings};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::PartitionSpec;
-use biplane_server::core::Core;
+use biplane_server_core::Core;
 use biplane_vsr::Durability;
 use biplane_wire::{GroupId, Op, Operation};
 

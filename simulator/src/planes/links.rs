@@ -3,7 +3,7 @@
 
 use biplane_journal::DiskView;
 use biplane_metadata_plane::MetadataPlane;
-use biplane_server::core::{ClientFrame, ClientInput, Input};
+use biplane_server_core::{ClientFrame, ClientInput, Input};
 use biplane_wire::{Command, GroupId, Header as _, Message, ReplyHeader};
 
 use super::{BATCH_PARTS, PlanesNode};

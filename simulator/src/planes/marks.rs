@@ -2,7 +2,7 @@
 
 use std::mem::{Discriminant, discriminant};
 
-use biplane_server::core::{ClientInput, Input, Pressure};
+use biplane_server_core::{ClientInput, Input, Pressure};
 
 /// Each mark is set once in the life of a node.
 #[derive(Default)]
@@ -48,7 +48,6 @@ fn name_of(input: &Input) -> &'static str {
         ($value:expr, $of:ident: $($variant:ident)+) => {
             match $value {
                 $($of::$variant { .. } => concat!(stringify!($of), "::", stringify!($variant)),)+
-                _ => "inputs without a name",
             }
         };
     }
@@ -58,6 +57,6 @@ fn name_of(input: &Input) -> &'static str {
         }
         _ => names!(input, Input: Tick EndOfBatch Frame Link Disk DiskFull DiskRoom Unwritten
             Recovered Threads ShardDone JobDone Identify Recognize Evict Export CheckHealth Stop
-            Disconnected Steer LinkLoad InodesLow Syncs SinceBoot FileLost Compressor),
+            Disconnected Steer LinkLoad InodesLow Syncs SinceBoot FileLost Compressor Client),
     }
 }

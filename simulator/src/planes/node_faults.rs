@@ -2,7 +2,7 @@
 //! operator's commands.
 
 use biplane_journal::{DiskOp, DiskRequest};
-use biplane_server::core::{Input, Steering};
+use biplane_server_core::{Input, Steering};
 use biplane_wire::ReplicaId;
 
 /// Something that happens to a running node, and ends after so many of its ticks.

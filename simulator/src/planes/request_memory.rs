@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_server::core::{ClientInput, ConnectionId, Input, Output};
+use biplane_server_core::{ClientInput, ConnectionId, Input, Output};
 
 /// The unreleased bytes of each open connection.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
 use biplane_partition_plane as partition;
 use biplane_partition_plane::cipher::SharedCipher;
-use biplane_server::config::{Config, Identity, Member};
-use biplane_server::core::{Host, Setup, Shares};
+use biplane_server_core::config::{Config, Identity, Member};
+use biplane_server_core::{Host, Setup, Shares};
 use biplane_wire::ReplicaId;
 
 use super::{PlanesConfig, ROOT, Slip};

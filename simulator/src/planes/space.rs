@@ -1,8 +1,8 @@
 //! Stands for what the driver measures of its disk: free space and syncs.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
-use biplane_server::core::Input;
-use biplane_server::core::disk::SyncTotals;
+use biplane_server_core::Input;
+use biplane_server_core::disk::SyncTotals;
 
 use super::PlanesNode;
 

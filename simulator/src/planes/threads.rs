@@ -4,7 +4,7 @@
 //! moment; a crash before then loses all that it would have said.
 
 use biplane_partition_plane::PartitionPlane;
-use biplane_server::core::{Input, Setup, ShardJob};
+use biplane_server_core::{Input, Setup, ShardJob};
 use biplane_wire::GroupId;
 
 use super::PlanesNode;

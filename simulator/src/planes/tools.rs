@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_server::core::{
+use biplane_server_core::{
     Account, Core, Credential, Evictee, Export, Exported, Identified, Input,
 };
 use biplane_wire::{ClientId, ErrorCode, GroupId};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::{Chunk, DiskOp, DiskPath, DiskView as _};
-use biplane_server::core::boot::Folder as _;
+use biplane_server_core::boot::Folder as _;
 
 use super::Play;
 use crate::Verdict;

@@ -1,6 +1,6 @@
 //! What the SDKs put on a connection.
 
-use biplane_server::core::ClientInput;
+use biplane_server_core::ClientInput;
 use biplane_wire::request::{CreateStream, StoreConsumerOffset};
 use biplane_wire::response::TransportKind;
 use biplane_wire::{

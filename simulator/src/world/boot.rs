@@ -1,8 +1,8 @@
 //! The start of a node: from the options of a run to its machine, through what can go wrong then.
 
 use biplane_journal::{DiskPath, Replay};
-use biplane_server::core::OpenFailure;
-use biplane_server::core::boot;
+use biplane_server_core::OpenFailure;
+use biplane_server_core::boot;
 use biplane_wire::GroupId;
 
 use super::nodes::crash_mode;

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use biplane_journal::{DiskOp, DiskPath, DiskView as _, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
-use biplane_server::core::file_kinds::{FileKind, Role};
+use biplane_server_core::file_kinds::{FileKind, Role};
 use biplane_vsr::TransferStage;
 use biplane_wire::GroupId;
 

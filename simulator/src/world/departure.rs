@@ -1,7 +1,7 @@
 //! The last part of a run that has passed: the clients fall silent and hang up, without a logout.
 //! Each node must then give up all that it has kept for them (O15).
 
-use biplane_server::core::ClientInput;
+use biplane_server_core::ClientInput;
 use biplane_wire::{ClientId, GroupId, Message, Operation, decode_client};
 
 use super::{Event, Verdict, World};

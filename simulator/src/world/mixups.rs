@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use biplane_journal::{Disk as _, DiskOp, DiskPath};
-use biplane_server::core::boot::Folder as _;
+use biplane_server_core::boot::Folder as _;
 use biplane_wire::{Command, GroupId, Message, decode_replica};
 
 use super::removals::group_of;

@@ -529,7 +529,7 @@ impl World {
     /// The shipped code asked for its process to end.
     fn halted(&mut self, node: u8, reason: &str) {
         self.log(|| format!("n{node} halts: {reason}"));
-        if reason == format!("{:?}", biplane_server::core::Halt::OldCopy) {
+        if reason == format!("{:?}", biplane_server_core::Halt::OldCopy) {
             return self.restart_old_copy(node);
         }
         self.counters.add("halts", 1);

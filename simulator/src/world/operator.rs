@@ -3,7 +3,7 @@
 //!
 //! Unlike a fault, the operator knows nothing else of the cluster.
 
-use biplane_server::core::boot::{self, Order, OrderKind};
+use biplane_server_core::boot::{self, Order, OrderKind};
 
 use super::World;
 use super::copies::Restoring;

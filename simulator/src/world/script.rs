@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_server::core::file_kinds::{FileKind, Role};
+use biplane_server_core::file_kinds::{FileKind, Role};
 use biplane_vsr::{Status, TransferStage};
 use biplane_wire::{GroupId, Op};
 

@@ -5,7 +5,7 @@ mod judge;
 
 use std::collections::BTreeMap;
 
-use biplane_server::core::ClientInput;
+use biplane_server_core::ClientInput;
 use biplane_wire::response::TransportKind;
 use biplane_wire::{ClientId, v12};
 

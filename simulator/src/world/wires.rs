@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_server::core::network::Queued;
+use biplane_server_core::network::Queued;
 use biplane_wire::{Message, ReplicaId};
 
 use super::{Event, World};

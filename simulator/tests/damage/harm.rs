@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use biplane_server::core::file_kinds::FileKind;
+use biplane_server_core::file_kinds::FileKind;
 use biplane_simulator::play::Entries;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,52 +5,55 @@ use super::call::Head;
 use crate::config::HttpCors;
 use crate::driver::net::origins::Origins;
 
-impl HttpCors {
-    /// The answer to a preflight, which needs no token; `None` for any other request.
-    pub(crate) fn preflight(&self, origins: &Origins, head: &Head) -> Option<Answer> {
-        if !self.enabled || !head.preflight {
-            return None;
-        }
-        let mut answer = self.mark(origins, head, Answer::empty(200).without_view());
-        answer = answer.with(
-            "access-control-allow-methods",
-            self.allowed_methods.join(","),
-        );
-        answer = answer.with(
-            "access-control-allow-headers",
-            self.allowed_headers.join(","),
-        );
-        if self.allow_private_network && head.private_network {
-            answer = answer.with("access-control-allow-private-network", "true");
-        }
-        Some(answer)
+/// The answer to a preflight, which needs no token; `None` for any other request.
+pub(super) fn preflight(policy: &HttpCors, origins: &Origins, head: &Head) -> Option<Answer> {
+    if !policy.enabled || !head.preflight {
+        return None;
     }
+    let mut answer = mark(policy, origins, head, Answer::empty(200).without_view());
+    answer = answer.with(
+        "access-control-allow-methods",
+        policy.allowed_methods.join(","),
+    );
+    answer = answer.with(
+        "access-control-allow-headers",
+        policy.allowed_headers.join(","),
+    );
+    if policy.allow_private_network && head.private_network {
+        answer = answer.with("access-control-allow-private-network", "true");
+    }
+    Some(answer)
+}
 
-    /// Adds what a browser needs to let its page see `answer`.
-    pub(crate) fn mark(&self, origins: &Origins, head: &Head, mut answer: Answer) -> Answer {
-        if !self.enabled {
-            return answer;
-        }
-        let vary = "origin, access-control-request-method, access-control-request-headers";
-        answer = answer.with("vary", vary);
-        let origin = head.origin.as_ref();
-        let allowed = match origin {
-            _ if origins.allow_all() => Some("*"),
-            Some(origin) if origins.allow(origin) => Some(origin.as_str()),
-            _ => None,
-        };
-        if let Some(allowed) = allowed {
-            answer = answer.with("access-control-allow-origin", allowed);
-        }
-        if self.allow_credentials {
-            answer = answer.with("access-control-allow-credentials", "true");
-        }
-        let exposed = self.exposed_headers.join(",");
-        if !exposed.is_empty() && !head.preflight {
-            answer = answer.with("access-control-expose-headers", exposed);
-        }
-        answer
+/// Adds what a browser needs to let its page see `answer`.
+pub(super) fn mark(
+    policy: &HttpCors,
+    origins: &Origins,
+    head: &Head,
+    mut answer: Answer,
+) -> Answer {
+    if !policy.enabled {
+        return answer;
     }
+    let vary = "origin, access-control-request-method, access-control-request-headers";
+    answer = answer.with("vary", vary);
+    let origin = head.origin.as_ref();
+    let allowed = match origin {
+        _ if origins.allow_all() => Some("*"),
+        Some(origin) if origins.allow(origin) => Some(origin.as_str()),
+        _ => None,
+    };
+    if let Some(allowed) = allowed {
+        answer = answer.with("access-control-allow-origin", allowed);
+    }
+    if policy.allow_credentials {
+        answer = answer.with("access-control-allow-credentials", "true");
+    }
+    let exposed = policy.exposed_headers.join(",");
+    if !exposed.is_empty() && !head.preflight {
+        answer = answer.with("access-control-expose-headers", exposed);
+    }
+    answer
 }
 
 #[cfg(test)]
@@ -85,23 +88,20 @@ mod tests {
     #[test]
     fn a_preflight_is_answered_and_nothing_else_is() {
         let (policy, origins) = cors("allowed_origins = ['*']");
-        let answer = policy.preflight(&origins, &from("http://a", true)).unwrap();
+        let answer = preflight(&policy, &origins, &from("http://a", true)).unwrap();
         assert_eq!(answer.status, 200);
         assert_eq!(header(&answer, "access-control-allow-origin"), Some("*"));
         let methods = header(&answer, "access-control-allow-methods");
         assert_eq!(methods, Some("GET,POST,PUT,DELETE"));
-        assert!(
-            policy
-                .preflight(&origins, &from("http://a", false))
-                .is_none()
-        );
+        assert!(preflight(&policy, &origins, &from("http://a", false)).is_none());
     }
 
     #[test]
     fn only_listed_origins_are_allowed() {
         let (policy, origins) = cors("allowed_origins = ['http://a']\nallow_credentials = true");
-        let mark = |origin: &str| policy.mark(&origins, &from(origin, false), Answer::empty(200));
-        let allowed = mark("http://a");
+        let marked =
+            |origin: &str| mark(&policy, &origins, &from(origin, false), Answer::empty(200));
+        let allowed = marked("http://a");
         assert_eq!(
             header(&allowed, "access-control-allow-origin"),
             Some("http://a")
@@ -110,7 +110,7 @@ mod tests {
             header(&allowed, "access-control-expose-headers"),
             Some("iggy-view")
         );
-        let other = mark("http://b");
+        let other = marked("http://b");
         assert_eq!(header(&other, "access-control-allow-origin"), None);
     }
 }

@@ -21,7 +21,7 @@ use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
 use super::peer::SIGNED_CLIENT;
 use super::route::{self, Endpoint, Found, Route};
-use super::{Web, WebSetup, trace, ui};
+use super::{Web, WebSetup, cors, trace, ui};
 use crate::core::cluster_identity;
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
@@ -224,7 +224,7 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
     trace::end(span, &answer);
     let answer = web.with_view(answer);
     write(
-        web.config.cors.mark(&web.origins, &head, answer),
+        cors::mark(&web.config.cors, &web.origins, &head, answer),
         conn,
         &on.client,
     )
@@ -446,7 +446,7 @@ impl Web {
 
     /// Finds the route and authenticates the caller, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
-        if let Some(answer) = self.config.cors.preflight(&self.origins, head) {
+        if let Some(answer) = cors::preflight(&self.config.cors, &self.origins, head) {
             return Err(answer);
         }
         let (route, parameters) = match route::find(head.method, &head.path, self.metrics_path()) {
