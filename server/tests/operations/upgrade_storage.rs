@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use biplane_server::core::file_kinds::{FILE_KINDS, FileKind, Role};
@@ -20,6 +20,7 @@ use crate::support::raw_client::{RawClient, RawError, send_body};
 type Variables = &'static [(&'static str, &'static str)];
 
 const COMPRESSING: Variables = &[("IGGY_PARTITION_COMPRESS", "true")];
+/// The previous key comes last, since an archive from before key changes has none.
 const ENCRYPTING: Variables = &[
     ("IGGY_ENCRYPTION_ENABLED", "true"),
     (
@@ -132,27 +133,34 @@ fn assert_content(site: &mut Site, node: usize, topics: &Topics, added: &[&[u8]]
     }
 }
 
-fn site_with(nodes: usize, variables: Variables) -> Site {
-    let mut site = Site::new(nodes);
+fn set(site: &mut Site, variables: Variables) {
     for (name, value) in variables {
         site.cluster.set_all(name, value);
     }
-    site
 }
 
 /// A single node that is restored from `source` has these topics.
 fn assert_restores(source: &Path, topics: &Topics, variables: Variables) {
     succeeds(&mut program("verify", source));
-    let mut site = site_with(1, variables);
+    let mut site = Site::new(1);
+    set(&mut site, variables);
     succeeds(site.restore(0, source).envs(variables.iter().copied()));
     site.start();
     assert_content(&mut site, 0, topics, &[]);
 }
 
 /// The backup and the folders have all content, and each partition takes a new message.
-fn opens(archive: &str, nodes: usize, variables: Variables) {
-    let mut site = site_with(nodes, variables);
+fn opens(archive: &str, nodes: usize) {
+    let mut site = Site::new(nodes);
     unpack(archive, &site.cluster);
+    let has_changed_key = site.cluster.data(0).join("encryption.keys").exists();
+    let variables = match archive.split('-').next() {
+        Some("compressed") => COMPRESSING,
+        Some("encrypted") if has_changed_key => ENCRYPTING,
+        Some("encrypted") => &ENCRYPTING[..2],
+        _ => &[],
+    };
+    set(&mut site, variables);
     let backed_up = read_topics(&site.path("backup.json"));
     assert_restores(&site.path("backup"), &backed_up, variables);
     let topics = read_topics(&site.path("data.json"));
@@ -178,26 +186,38 @@ fn opens(archive: &str, nodes: usize, variables: Variables) {
     }
 }
 
+fn archives() -> Vec<PathBuf> {
+    let paths = fs::read_dir(ARCHIVES).unwrap().map(|it| it.unwrap().path());
+    Vec::from_iter(paths.filter(|it| it.extension() == Some("gz".as_ref())))
+}
+
+/// Opens each archive of the script that has this number of nodes.
+fn all_open(nodes: usize) {
+    let mut opened = 0;
+    for archive in archives() {
+        let name = archive.file_name().unwrap().to_str().unwrap();
+        // The names of `scripts/make-upgrade-fixture` have only two words.
+        let [_, shape, _] = Vec::from_iter(name.split('-'))[..] else {
+            continue;
+        };
+        if (shape == "single") == (nodes == 1) {
+            println!("Opening {name}");
+            opens(name, nodes);
+            opened += 1;
+        }
+    }
+    assert!(opened > 0, "no archive has {nodes} nodes");
+}
+
+#[test]
+fn each_archive_of_a_single_node_opens() {
+    all_open(1);
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_killed_cluster_of_630f348e_opens() {
-    opens("killed-cluster-630f348e.tar.gz", 3, &[]);
-}
-
-#[test]
-fn a_killed_single_node_of_630f348e_opens() {
-    opens("killed-single-630f348e.tar.gz", 1, &[]);
-}
-
-#[test]
-fn a_compressed_single_node_of_630f348e_opens() {
-    opens("compressed-single-630f348e.tar.gz", 1, COMPRESSING);
-}
-
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn an_encrypted_cluster_of_630f348e_opens() {
-    opens("encrypted-cluster-630f348e.tar.gz", 3, ENCRYPTING);
+fn each_archive_of_a_cluster_opens() {
+    all_open(3);
 }
 
 #[test]
@@ -208,8 +228,7 @@ fn each_kind_of_file_that_holds_data_is_in_an_archive() {
     for path in INSTRUCTIONS {
         missing.remove(FileKind::of(path).expect(path).pattern);
     }
-    let paths = fs::read_dir(ARCHIVES).unwrap().map(|it| it.unwrap().path());
-    let mut archives = Vec::from_iter(paths.filter(|it| it.extension() == Some("gz".as_ref())));
+    let mut archives = archives();
     // The large ones take seconds to list, and are rarely needed.
     archives.sort_by_key(|archive| archive.metadata().unwrap().len());
     for archive in archives {
