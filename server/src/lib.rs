@@ -1,7 +1,7 @@
 //! # biplane-server
 //!
-//! A Biplane node: a [`core`](crate::core) without IO that joins the two planes, and around it the sockets,
-//! files, clocks, threads, configuration and command line.
+//! A Biplane node: a [`core`](crate::core) without IO that joins the two planes, and around
+//! it the sockets, files, clocks, threads, configuration and command line.
 //!
 //! ```text
 //!  clients ─► connection ─┐          ┌──────────┐          ┌─► connection ─► clients

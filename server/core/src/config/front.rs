@@ -4,9 +4,10 @@
 
 use biplane_wire::response::TransportKind;
 
+use super::identity::served;
 use super::problem::Problems;
 use super::warning::Warning;
-use super::{Config, Ports, advertised, served};
+use super::{Config, Ports, advertised};
 
 /// The address in front of the cluster.
 #[derive(Debug, Clone)]

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::{Config, ConfigError, Identity, Warning, listen_address};
+use super::identity::listen_address;
+use super::{Config, ConfigError, Identity, Warning};
 
 impl Identity {
     /// Where this node listens for clients over QUIC; `None` when QUIC is off, or the node's roster

@@ -3,9 +3,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::identity::listen_address;
 use super::problem::Problems;
 use super::warning::Warning;
-use super::{Config, ConfigError, Identity, RosterNode, listen_address};
+use super::{Config, ConfigError, Identity, RosterNode};
 
 pub(super) fn address_of(config: &Config, node: &RosterNode) -> Result<SocketAddr, ConfigError> {
     let bind_ip = &config.cluster.replica_bind_ip;
