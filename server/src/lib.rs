@@ -1,7 +1,7 @@
 //! # biplane-server
 //!
-//! A Biplane node: a [`core`](crate::core) without IO that joins the two planes, and around
-//! it the sockets, files, clocks, threads, configuration and command line.
+//! A Biplane node: a [`core`] without IO that joins the two planes, and around it the sockets,
+//! files, clocks, threads, configuration and command line.
 //!
 //! ```text
 //!  clients ─► connection ─┐          ┌──────────┐          ┌─► connection ─► clients
@@ -15,7 +15,7 @@
 //! | Module | Contains |
 //! |---|---|
 //! | [`config`] | the configuration file and the environment as typed settings, and their rules |
-//! | [`core`](crate::core) | the node without IO |
+//! | [`core`] | the node without IO |
 //! | `driver` | sockets, files, clocks and threads around the core; its loop is [`node`] |
 //! | `tools` | the subcommands of `biplane`, `serve` included; only with the feature `binary` |
 //!

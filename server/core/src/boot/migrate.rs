@@ -1,7 +1,7 @@
 //! The steps that concern a whole data folder on which an earlier release has run last. The readers
 //! of single files accept the earlier layouts of those files by themselves.
 //!
-//! A start makes the changes in [`run`]. `verify` and `restore` must not change their source, so
+//! A start makes the changes in `run`. `verify` and `restore` must not change their source, so
 //! they read it through [`Plan::view`]. Every step is safe to repeat after a power cut.
 
 use biplane_journal::{

@@ -12,7 +12,7 @@ use super::refusal::Refusal;
 use super::{Config, RosterNode, replica_address};
 
 const WAIVER: &str = "node.insecure_network";
-/// The variable of [`WAIVER`], which also lets commands send credentials without TLS.
+/// The variable of `WAIVER`, which also lets commands send credentials without TLS.
 pub const WAIVER_VARIABLE: &str = "IGGY_NODE_INSECURE_NETWORK";
 
 /// Something that is open, and how to close it.

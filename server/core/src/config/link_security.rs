@@ -10,7 +10,7 @@ use super::{Config, Variables};
 const KEYS: [&str; 2] = ["cluster.auth.enabled", "cluster.tls.enabled"];
 const COMMENT: &str = "# Security of replica links from variables:";
 
-/// A key of [`KEYS`] whose value in the edited configuration is not the running node's.
+/// A key of `KEYS` whose value in the edited configuration is not the running node's.
 #[derive(Debug)]
 pub struct LinkChange {
     pub key: &'static str,

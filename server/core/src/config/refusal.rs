@@ -1,5 +1,5 @@
-//! Settings with which a node refuses to start because they are unsafe: see [`super::exposure`] and
-//! [`super::ineffective`]. They are kept apart from the broken rules, so that `restore`, `recover`
+//! Settings with which a node refuses to start because they are unsafe: see `exposure` and
+//! `ineffective`. They are kept apart from the broken rules, so that `restore`, `recover`
 //! and standbys, which open no port, still read such a configuration.
 //!
 //! A command may lack the variables of the node's service. So the node writes the names of those
