@@ -160,7 +160,8 @@ fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
             ("HTTPS_PROXY", secure.url("")),
         ]);
     });
-    let targets = ["logs.invalid:80", "traces.invalid:443"];
+    // A proxy forwards plain HTTP, and tunnels HTTPS.
+    let targets = ["http://logs.invalid/", "traces.invalid:443"];
     wait_until("a request at each proxy", LIMIT, || {
         let seen = [&plain, &secure].map(|proxy| targets.map(|it| !proxy.requests(it).is_empty()));
         (seen == [[true, false], [false, true]])

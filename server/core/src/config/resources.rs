@@ -23,8 +23,8 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
             .is_none_or(|level| level >= PREVIOUS_RELEASE_LEVEL),
         "node.feature_level_max",
         "must be at least 5, because a rolling upgrade and the way back need 0.7.0 at that level: \
-         upgrade all nodes to 0.7.0 first and set the key to 5, or remove the key and stop all \
-         nodes before the upgrade",
+         upgrade all nodes to 0.7.0 first and restart them on it with the key at 5, or remove the \
+         key and stop all nodes before the upgrade",
     );
 }
 
