@@ -54,15 +54,16 @@ fn a_topic_is_trimmed_only_above_its_limit_and_only_in_its_largest_partitions() 
         perform_seeds(&[1, 2], replicas, SETTINGS, |stage| {
             // With tiny limits that is a little over 48 messages.
             stage.create_topic_with(&[SMALL_SEGMENTS, ("max_topic_size", "8388608")]);
+            // A send whose reply a view change takes is sent again, so there can be more.
             write_many(stage, 0, 36);
             add_partitions(stage, 7);
-            expect_counts(stage, 0, |count| count == 36);
+            expect_counts(stage, 0, |count| count >= 36);
             write_many(stage, 1, 10);
-            expect_counts(stage, 0, |count| count == 36);
+            expect_counts(stage, 0, |count| count >= 36);
 
             write_many(stage, 0, 60);
             expect_counts(stage, 0, |count| (38..=48).contains(&count));
-            expect_counts(stage, 1, |count| count == 10);
+            expect_counts(stage, 1, |count| count >= 10);
 
             write_many(stage, 1, 60);
             for partition in [0, 1] {
