@@ -91,7 +91,7 @@ fn a_restore_goes_on_after_a_crash_at_any_change() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "minutes: scripts/test-long sweeps"]
 fn a_standby_keeps_a_generation_through_a_crash_at_any_change() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

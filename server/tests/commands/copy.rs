@@ -134,7 +134,7 @@ fn the_rights_to_consume_the_source_and_to_manage_the_target_are_enough() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "minutes: scripts/test-long sweeps"]
 fn a_topic_with_more_partitions_than_one_request_creates_is_copied() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 1000");

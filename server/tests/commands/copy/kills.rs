@@ -202,7 +202,7 @@ fn complete(site: &Site, target: &str, held: Held, is_late: bool) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "minutes: scripts/test-long sweeps"]
 fn a_copy_of_eight_partitions_survives_a_kill_at_every_write() {
     let mut site = site_with(REPLICATED);
     site.run("topic create s t --partitions 8");
