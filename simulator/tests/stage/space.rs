@@ -63,7 +63,9 @@ fn a_persisted_topic_is_purged_after_a_kill_on_full_disks() {
 }
 
 /// Sends one message to a partition of the topic.
-pub(super) fn write_to(stage: &mut Stage, id: u32) {
+/// Returns how many sends failed first, each of which may have been committed too.
+pub(super) fn write_to(stage: &mut Stage, id: u32) -> u64 {
+    let mut failed = 0;
     let wanted = GroupId::partition(0, 0, id).expect("small ids");
     for _ in 0..WAIT_TIMEOUT / 10 {
         let (_, body) = stage.message_by(Partitioning::PartitionId(id));
@@ -75,12 +77,14 @@ pub(super) fn write_to(stage: &mut Stage, id: u32) {
             }
             let token = stage.play.call(node, call);
             if matches!(stage.wait(token), Some(Answer::Replied { code: 0, .. })) {
-                return;
+                return failed;
             }
+            failed += 1;
         }
         stage.play.run(10);
     }
     stage.expect(false, "a send succeeds");
+    failed
 }
 
 #[test]
@@ -99,9 +103,13 @@ fn no_more_partitions_hold_ops_than_a_stop_can_sync_in_time() {
             count: PARTITIONS - 1,
         };
         stage.request(Operation::CreatePartitions, &more.encode());
-        (0..PARTITIONS).for_each(|id| write_to(stage, id));
+        for id in 0..PARTITIONS {
+            write_to(stage, id);
+        }
         stage.play.run(3_000);
-        (0..PARTITIONS).for_each(|id| write_to(stage, id));
+        for id in 0..PARTITIONS {
+            write_to(stage, id);
+        }
         stage.play.run(1_000);
         let mut segments = stage.play.files(2);
         segments.retain(|(name, _)| name.ends_with(".log"));

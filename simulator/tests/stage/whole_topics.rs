@@ -1,5 +1,7 @@
 //! Retention considers all partitions of a topic, also across shards and restarts.
 
+use std::ops::RangeInclusive;
+
 use biplane_simulator::disk::CrashMode;
 use biplane_wire::request::PartitionsRequest;
 use biplane_wire::{Codec as _, GroupId, Operation};
@@ -23,8 +25,10 @@ fn add_partitions(stage: &mut Stage, count: u32) {
     stage.request(Operation::CreatePartitions, &more.encode());
 }
 
-fn write_many(stage: &mut Stage, partition: u32, count: u32) {
-    (0..count).for_each(|_| write_to(stage, partition));
+/// Returns how many messages that can have added: exactly `count`, unless a send has failed.
+fn write_many(stage: &mut Stage, partition: u32, count: u64) -> RangeInclusive<u64> {
+    let failed: u64 = (0..count).map(|_| write_to(stage, partition)).sum();
+    count..=count + failed
 }
 
 /// The messages that each node has of a partition.
@@ -54,16 +58,16 @@ fn a_topic_is_trimmed_only_above_its_limit_and_only_in_its_largest_partitions() 
         perform_seeds(&[1, 2], replicas, SETTINGS, |stage| {
             // With tiny limits that is a little over 48 messages.
             stage.create_topic_with(&[SMALL_SEGMENTS, ("max_topic_size", "8388608")]);
-            // A send whose reply a view change takes is sent again, so there can be more.
-            write_many(stage, 0, 36);
+            let first = write_many(stage, 0, 36);
             add_partitions(stage, 7);
-            expect_counts(stage, 0, |count| count >= 36);
-            write_many(stage, 1, 10);
-            expect_counts(stage, 0, |count| count >= 36);
+            expect_counts(stage, 0, |count| first.contains(&count));
+            let kept = counts(stage, 0)[0];
+            let second = write_many(stage, 1, 10);
+            expect_counts(stage, 0, |count| count == kept);
 
             write_many(stage, 0, 60);
             expect_counts(stage, 0, |count| (38..=48).contains(&count));
-            expect_counts(stage, 1, |count| count >= 10);
+            expect_counts(stage, 1, |count| second.contains(&count));
 
             write_many(stage, 1, 60);
             for partition in [0, 1] {
