@@ -58,6 +58,12 @@ impl Obstacle {
         }
     }
 
+    /// Names the lower of the two limits, since that one holds the level.
+    fn of_older_build(build: Level, level_max: Option<Level>) -> Self {
+        let cap = level_max.filter(|cap| *cap < build);
+        cap.map_or(Self::OlderBuild(build), Self::Capped)
+    }
+
     fn of_cap(level_max: Option<Level>) -> Option<Self> {
         level_max
             .filter(|level| *level < Level::HIGHEST_KNOWN)
@@ -262,11 +268,9 @@ impl Features {
     /// unless its last report had a cap.
     fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
         match peer.current_report() {
-            Some(report) if report.build_level() < Level::HIGHEST_KNOWN => {
-                let build = report.build_level();
-                let level_max = report.settings.level_max.unwrap_or(build);
-                Some(Obstacle::OlderBuild(build.min(level_max)))
-            }
+            Some(report) if report.build_level() < Level::HIGHEST_KNOWN => Some(
+                Obstacle::of_older_build(report.build_level(), report.settings.level_max),
+            ),
             None if peer.is_older() => Some(Obstacle::OlderBuild(Level(0))),
             None if peer.is_linked() || self.record.may_have_joined(peer.id) => {
                 Some(Obstacle::Unreported)
@@ -400,6 +404,24 @@ impl Features {
                     "a feature waits for its level"
                 );
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_build_is_named_unless_its_cap_is_lower() {
+        for (cap, allowed, cause) in [
+            (None, 5, "older build"),
+            (Some(5), 5, "older build"),
+            (Some(4), 4, "feature_level_max"),
+        ] {
+            let obstacle = Obstacle::of_older_build(Level(5), cap.map(Level));
+            assert_eq!(obstacle.allows(), Level(allowed));
+            assert!(obstacle.describe().contains(cause), "{cap:?}");
         }
     }
 }
