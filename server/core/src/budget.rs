@@ -88,7 +88,7 @@ pub struct Pressure {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MemoryReport {
     /// Writes that wait for admission to a partition.
-    pub waiting: usize,
+    pub(crate) waiting: usize,
     /// Prepares that are not committed or not flushed.
     pub pending: usize,
     /// Flushed prepares that are kept for repair and for polls of recent messages.

@@ -157,7 +157,7 @@ impl FreezeRecord {
 pub struct FreezeReport {
     pub state: FreezeState,
     /// The id of the last freeze, even if it has been undone.
-    pub id: Option<String>,
+    pub(crate) id: Option<String>,
     /// When the last freeze was requested, in microseconds since the Unix epoch.
     pub since: u64,
     /// What keeps the last operator command from being carried out.

@@ -43,9 +43,9 @@ impl std::fmt::Display for Level {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LevelReport {
     pub cluster: Level,
-    pub build: Level,
+    pub(crate) build: Level,
     /// Why the cluster's level is below the build's.
-    pub obstacles: Vec<String>,
+    pub(crate) obstacles: Vec<String>,
 }
 
 /// The build that a node was last seen with.

@@ -32,7 +32,7 @@ impl RootChecksums {
         }
     }
 
-    pub fn path() -> DiskPath {
+    pub(crate) fn path() -> DiskPath {
         DiskPath::new(Self::FILE).expect("letters and dots")
     }
 

@@ -96,7 +96,7 @@ pub struct Policy {
     /// told as the address of every node.
     pub(crate) shared_address: Option<crate::config::Front>,
     /// Whether messages are encrypted at rest.
-    pub is_encrypted: bool,
+    pub(crate) is_encrypted: bool,
     /// Whether the data folder is on a file system without a disk, such as a tmpfs.
     pub is_folder_in_memory: bool,
 }

@@ -35,7 +35,7 @@ pub(super) fn frame(peer: ReplicaId, frame: &ReplicaFrame) -> Span {
 }
 
 /// Returns the span around the handling of a client's request.
-pub fn request(connection: ConnectionId, header: &RequestHeader) -> Span {
+pub(crate) fn request(connection: ConnectionId, header: &RequestHeader) -> Span {
     debug_span!("request", connection, operation = ?header.operation())
 }
 

@@ -25,7 +25,7 @@ pub enum OrderKind {
 }
 
 impl OrderKind {
-    pub const ALL: [Self; 2] = [Self::ForceLead, Self::AcceptDamage];
+    pub(crate) const ALL: [Self; 2] = [Self::ForceLead, Self::AcceptDamage];
 
     /// Returns the subcommand of `biplane recover`.
     pub(super) fn command(self) -> &'static str {

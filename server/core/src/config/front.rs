@@ -11,10 +11,10 @@ use super::{Config, Ports, advertised};
 
 /// The address in front of the cluster.
 #[derive(Debug, Clone)]
-pub struct Front {
-    pub host: String,
+pub(crate) struct Front {
+    pub(crate) host: String,
     /// 0 for a transport that it does not carry.
-    pub ports: Ports,
+    pub(crate) ports: Ports,
 }
 
 impl Front {
@@ -32,7 +32,7 @@ impl Front {
 
 impl Config {
     /// `None` when it is not set, or clustering is off.
-    pub fn front(&self) -> Option<Front> {
+    pub(crate) fn front(&self) -> Option<Front> {
         let front = &self.cluster.front;
         let host = front.host.as_ref().filter(|_| self.cluster.enabled)?;
         let ports = Ports {

@@ -179,7 +179,7 @@ impl Variables {
 
     /// The configuration file: `given`, or the one that a variable names, or else the default one
     /// if that exists.
-    pub fn config_file(&self, given: Option<&Path>) -> Result<Option<PathBuf>, ConfigError> {
+    pub(crate) fn config_file(&self, given: Option<&Path>) -> Result<Option<PathBuf>, ConfigError> {
         match given {
             Some(file) => Ok(Some(file.to_owned())),
             None => self.file(CONFIG_PATH, CONFIG_DEFAULT),

@@ -34,15 +34,15 @@ const NAMED_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CatchUp {
     /// The group.
-    pub group: GroupId,
+    pub(crate) group: GroupId,
     /// The highest op that is applied here.
-    pub applied: u64,
+    pub(crate) applied: u64,
     /// The highest op that is known to be committed.
-    pub committed: u64,
+    pub(crate) committed: u64,
     /// Its repair, if one runs.
-    pub repair: Option<repair::Progress>,
+    pub(crate) repair: Option<repair::Progress>,
     /// Its state transfer, if one runs.
-    pub transfer: Option<transfer::Progress>,
+    pub(crate) transfer: Option<transfer::Progress>,
     /// Why the group cannot progress, or why its last attempt failed.
     pub(crate) last_error: Option<String>,
 }
@@ -95,21 +95,21 @@ impl CatchUp {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CatchUpWork {
     /// `repair` or `transfer`.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
     /// The replica that serves it.
-    pub peer: u8,
+    pub(crate) peer: u8,
     /// A description of the current step.
-    pub phase: String,
+    pub(crate) phase: String,
     /// `operations` or `bytes`.
-    pub unit: &'static str,
+    pub(crate) unit: &'static str,
     /// The number of units that have arrived.
-    pub done: u64,
+    pub(crate) done: u64,
     /// The total number of units.
-    pub total: u64,
+    pub(crate) total: u64,
     /// The rate in units per second.
-    pub per_second: u64,
+    pub(crate) per_second: u64,
     /// The seconds that remain at that rate, or `None` if the rate is 0.
-    pub seconds_left: Option<u64>,
+    pub(crate) seconds_left: Option<u64>,
 }
 
 impl fmt::Display for CatchUpWork {

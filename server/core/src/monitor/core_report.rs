@@ -125,14 +125,14 @@ pub struct GroupReport {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct GroupTotals {
     /// All groups on this node.
-    pub groups: u64,
+    pub(crate) groups: u64,
     /// The groups that this node leads.
     pub led: u64,
     /// The groups whose primary is not the metadata primary, apart from those in `spread`.
     pub led_elsewhere: u64,
     /// The groups of spread topics that their preferred node leads, if it is not the metadata
     /// primary.
-    pub spread: u64,
+    pub(crate) spread: u64,
     /// The groups in status Normal.
     pub normal: u64,
     /// The groups in a view change.
@@ -146,7 +146,7 @@ pub struct GroupTotals {
     /// The number of those ops in all groups.
     pub lag: u64,
     /// The number of applied ops in all groups.
-    pub commit: u64,
+    pub(crate) commit: u64,
     /// The highest view of any group.
     pub view_max: u32,
 }
@@ -166,7 +166,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub fn of(
+    pub(crate) fn of(
         metadata: &MetadataPlane,
         partitions: impl Iterator<Item = PartitionStats>,
         clients: u64,

@@ -14,7 +14,7 @@ pub struct DamageReport {
     /// The number of damaged ranges and files that are not repaired yet.
     pub count: u64,
     /// The first [`NAMED_MAX`] of them.
-    pub ranges: Vec<DamagedRange>,
+    pub(crate) ranges: Vec<DamagedRange>,
     /// The numbers of damaged ranges and files that were found, and repaired, since the start.
     pub found: u64,
     pub repaired: u64,
@@ -26,7 +26,7 @@ pub struct DamageReport {
 
 /// One damaged range of messages, or one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct DamagedRange {
+pub(crate) struct DamagedRange {
     /// `stream/topic/partition` by number.
     group: String,
     /// `stream/topic/partition` by name.

@@ -33,13 +33,13 @@ pub struct GroupQuery {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct GroupPage {
     /// The number of all partitions.
-    pub total: usize,
+    pub(crate) total: usize,
     /// The number of partitions that match the filter.
-    pub matched: usize,
+    pub(crate) matched: usize,
     /// The number of matching groups before this page.
-    pub from: usize,
+    pub(crate) from: usize,
     /// The groups on this page.
-    pub groups: Vec<NamedGroup>,
+    pub(crate) groups: Vec<NamedGroup>,
 }
 
 /// A partition group with the names of its stream and topic.

@@ -10,9 +10,9 @@ use crate::shards::{Partitions, Shards};
 /// Both planes at one moment.
 #[derive(Clone, Copy)]
 pub struct Planes<'a> {
-    pub metadata: &'a MetadataPlane,
+    pub(crate) metadata: &'a MetadataPlane,
     /// The partition planes of all shards, seen as one.
-    pub partitions: Partitions<'a>,
+    pub(crate) partitions: Partitions<'a>,
 }
 
 /// Formats a group as `stream/topic/partition`, by name, or by number if the metadata does not know

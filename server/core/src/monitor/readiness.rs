@@ -52,13 +52,13 @@ pub struct Reason {
     /// The number of groups with this reason, or 1 for a reason of the node.
     pub count: u64,
     /// The first few of those groups, in the form that `biplane recover` accepts.
-    pub groups: Vec<String>,
+    pub(crate) groups: Vec<String>,
     /// An explanation for people.
-    pub message: String,
+    pub(crate) message: String,
     /// Whether the problem lasts until an operator acts.
     pub needs_operator: bool,
     /// What an operator can do.
-    pub advice: Option<String>,
+    pub(crate) advice: Option<String>,
 }
 
 impl Reason {
@@ -170,16 +170,16 @@ pub struct Readiness {
 /// The facts about the node itself that affect readiness, apart from its groups.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NodeConditions<'a> {
-    pub stopping: bool,
+    pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
     /// A sentence about a data file that another program has deleted or replaced.
-    pub lost_file: Option<&'a str>,
+    pub(crate) lost_file: Option<&'a str>,
     pub(crate) disk_stalled: bool,
     /// The error of a stalled disk, or `None` if the disk only hangs.
     pub(crate) disk_failure: Option<&'a DiskError>,
     /// A mismatch with the peers that makes this node unusable, such as a different setting or an
     /// old copy of the data folder.
-    pub peer_mismatch: Option<&'a OperatorWarning>,
+    pub(crate) peer_mismatch: Option<&'a OperatorWarning>,
 }
 
 impl Default for Readiness {
@@ -194,7 +194,7 @@ impl Default for Readiness {
 impl Readiness {
     /// Collects the reasons of the node, the metadata group and the partitions. Partitions with the
     /// same reason share one entry.
-    pub fn of(
+    pub(crate) fn of(
         node: NodeConditions<'_>,
         metadata: Option<Unready>,
         partitions: impl Iterator<Item = (GroupId, Unready)>,

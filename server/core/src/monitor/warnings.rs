@@ -17,7 +17,7 @@ pub struct OperatorWarning {
     pub message: String,
     pub advice: &'static str,
     /// Whether the cluster counts as unhealthy while the warning lasts.
-    pub is_serious: bool,
+    pub(crate) is_serious: bool,
 }
 
 impl OperatorWarning {

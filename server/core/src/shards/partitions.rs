@@ -10,7 +10,7 @@ use super::{Shards, index_of};
 
 /// The partition planes of the node as one.
 #[derive(Clone, Copy)]
-pub struct Partitions<'a>(&'a Shards);
+pub(crate) struct Partitions<'a>(&'a Shards);
 
 /// The progress of one shard's scrub.
 #[derive(Default)]
