@@ -16,6 +16,7 @@ pub(crate) mod producer;
 mod pump;
 pub(crate) mod relay;
 pub(crate) mod sender;
+pub(crate) mod servers;
 pub(crate) mod store;
 pub(crate) mod usage;
 
@@ -39,7 +40,8 @@ pub(crate) const TOPIC: &str = "load";
 /// The number of producers that write what a row starts from.
 const FILLERS: u64 = 16;
 
-/// How the nodes differ from the defaults. NATS takes only `nodes`, `link` and `folder`.
+/// How the nodes differ from the defaults. NATS takes only `nodes`, `link`, `disk_rate` and
+/// `folder`, and Kafka only `nodes` and `disk_rate`.
 pub(crate) struct Setting {
     pub(crate) nodes: usize,
     /// Sections of the configuration.
@@ -80,7 +82,7 @@ impl Setting {
 
     /// Starts the servers whose turn it is.
     pub(crate) fn launch(&self, turn: &Turn<'_>) -> Box<dyn System> {
-        if turn.is_rivals() {
+        if turn.is_of_nats() {
             Box::new(Nats::launch(self))
         } else {
             Box::new(Cluster::launch(turn, self))

@@ -10,6 +10,7 @@ mod disk_space;
 mod failover;
 mod first_send;
 mod history;
+mod interfaces;
 mod memory;
 mod neighbours;
 mod network;
@@ -18,6 +19,7 @@ mod reads;
 mod resize;
 mod slow_disk;
 mod small_sends;
+mod volume;
 
 use clap::Subcommand;
 
@@ -33,6 +35,10 @@ pub(crate) enum Measurement {
     Brokers(brokers::Brokers),
     /// `persisted` sends on the local disk and on a cloud volume, beside NATS
     Commits(commits::Commits),
+    /// The share of a slow volume's rate that becomes payload, beside Kafka and NATS
+    Volume(volume::Volume),
+    /// Default topics through each transport, protocol and command, beside TCP
+    Interfaces(interfaces::Interfaces),
     /// A replay, the workers of a group and independent readers, beside NATS
     Reads(reads::Reads),
     /// `biplane topic copy` beside `biplane bench produce`, of many partitions, and over a link
@@ -70,6 +76,8 @@ impl Measurement {
             Self::SmallSends(options) => options.run(bench),
             Self::Brokers(options) => options.run(bench),
             Self::Commits(options) => options.run(bench),
+            Self::Volume(options) => options.run(bench),
+            Self::Interfaces(options) => options.run(bench),
             Self::Reads(options) => options.run(bench),
             Self::Copy(options) => options.run(bench),
             Self::DeviceWrites(options) => options.run(bench),

@@ -1,34 +1,35 @@
 //! The figures of a turn, and the table that sums up the turns of a row.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use crate::turns::Contender;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Target {
     AtLeast(f64),
     AtMost(f64),
-    /// The median is at least this multiple of the old binary's. Without one, any value passes.
-    AtLeastOld(f64),
-    AtMostOld(f64),
-    /// The median is at most this multiple of the rival's.
-    AtMostRival(f64),
+    /// The median is at least this multiple of the contender's. If that has no turns, any value
+    /// passes.
+    AtLeastOf(f64, Contender),
+    AtMostOf(f64, Contender),
     None,
 }
 
 impl Target {
     pub(crate) const ZERO: Self = Self::AtMost(0.0);
+    /// A rate within the noise of the old binary's, or above it.
+    pub(crate) const NO_SLOWER: Self = Self::AtLeastOf(0.97, Contender::Old);
 
-    /// Takes the sorted values of both binaries and of the rival.
-    fn is_met_by(self, new: &[f64], old: &[f64], rival: &[f64]) -> bool {
-        let medians = median(new).zip(median(old));
+    /// `values` gives the sorted values of a contender.
+    fn is_met_by(self, values: impl Fn(Contender) -> Vec<f64>) -> bool {
+        let new = values(Contender::New);
+        let medians = |other| median(&new).zip(median(&values(other)));
         match self {
             Self::AtLeast(bound) => new.iter().all(|value| *value >= bound),
             Self::AtMost(bound) => new.iter().all(|value| *value <= bound),
-            Self::AtLeastOld(factor) => medians.is_none_or(|(new, old)| new >= factor * old),
-            Self::AtMostOld(factor) => medians.is_none_or(|(new, old)| new <= factor * old),
-            Self::AtMostRival(factor) => {
-                let medians = median(new).zip(median(rival));
-                medians.is_none_or(|(new, rival)| new <= factor * rival)
-            }
+            Self::AtLeastOf(factor, of) => medians(of).is_none_or(|(new, of)| new >= factor * of),
+            Self::AtMostOf(factor, of) => medians(of).is_none_or(|(new, of)| new <= factor * of),
             Self::None => true,
         }
     }
@@ -105,52 +106,45 @@ pub(crate) fn per(amount: u64, unit: u64) -> f64 {
     amount as f64 / unit as f64
 }
 
-/// Prints the turns of the old binary, the new one, the rival and Kafka as one table. Returns
-/// whether no turn failed, and the new binary met its targets.
-pub(crate) fn print(turns: &[Vec<Report>; 4], rival: &str) -> bool {
-    const OLD: usize = 0;
-    const NEW: usize = 1;
-    const RIVAL: usize = 2;
-    let names = ["old", "new", rival, "Kafka"];
-    let ran: Vec<usize> = (0..turns.len())
-        .filter(|at| !turns[*at].is_empty())
-        .collect();
-    let others = || ran.iter().filter(|at| **at != NEW);
+/// Prints the turns of all contenders as one table. Returns whether no turn failed, and the new
+/// binary met its targets.
+pub(crate) fn print(turns: &BTreeMap<Contender, Vec<Report>>) -> bool {
+    let others = || turns.keys().filter(|it| **it != Contender::New);
     let mut head = vec!["Figure".to_owned()];
-    head.extend(ran.iter().map(|at| names[*at].to_owned()));
-    head.extend(others().map(|at| format!("new / {}", names[*at])));
+    head.extend(turns.keys().map(|it| it.name().to_owned()));
+    head.extend(others().map(|it| format!("new / {}", it.name())));
     head.push("Target".to_owned());
 
     let mut is_met = true;
     let mut lines = vec![head];
-    for figure in turns.iter().flatten().flat_map(|turn| &turn.figures) {
+    for figure in turns.values().flatten().flat_map(|turn| &turn.figures) {
         if lines.iter().any(|line| line[0] == figure.name) {
             continue;
         }
-        let values = turns.each_ref().map(|own| sorted(own, &figure.name));
-        let ratio = |at: &usize| {
-            let ratio = median(&values[NEW])? / median(&values[*at])?;
+        let values = |of| sorted(turns.get(&of).map_or(&[], Vec::as_slice), &figure.name);
+        let ratio = |other: &Contender| {
+            let ratio = median(&values(Contender::New))? / median(&values(*other))?;
             ratio.is_finite().then(|| format!("{ratio:.2}"))
         };
         let target = figure.target;
-        let holds = target.is_met_by(&values[NEW], &values[OLD], &values[RIVAL]);
+        let holds = target.is_met_by(values);
         is_met &= holds;
         let outcome = if holds { "" } else { ": MISSED" };
         let mut line = vec![figure.name.clone()];
-        line.extend(ran.iter().map(|at| cell(&values[*at])));
-        line.extend(others().map(|at| ratio(at).unwrap_or_default()));
+        line.extend(turns.keys().map(|it| cell(&values(*it))));
+        line.extend(others().map(|it| ratio(it).unwrap_or_default()));
         line.push(match target {
             Target::AtLeast(bound) => format!("at least {bound}{outcome}"),
             Target::AtMost(bound) => format!("at most {bound}{outcome}"),
-            Target::AtLeastOld(factor) => format!("at least {factor} of old{outcome}"),
-            Target::AtMostOld(factor) => format!("at most {factor} of old{outcome}"),
-            Target::AtMostRival(factor) => format!("at most {factor} of {rival}{outcome}"),
+            Target::AtLeastOf(factor, of) => format!("at least {factor} of {}{outcome}", of.name()),
+            Target::AtMostOf(factor, of) => format!("at most {factor} of {}{outcome}", of.name()),
             Target::None => String::new(),
         });
         lines.push(line);
     }
     print_aligned(&lines);
-    for (name, own) in names.iter().zip(turns) {
+    for (contender, own) in turns {
+        let name = contender.name();
         for (round, turn) in (1..).zip(own) {
             is_met &= !turn.has_failed;
             for remark in &turn.remarks {

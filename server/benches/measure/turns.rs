@@ -1,5 +1,6 @@
 //! Runs a row by turns, so that the binaries and their rival meet the same machine.
 
+use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -90,34 +91,66 @@ pub(crate) fn refuse(reason: &str) -> ! {
     std::process::exit(2);
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Who has a turn, in the order of the table's columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Contender {
     Old,
     New,
-    Rival,
+    Ceiling,
+    /// The new binary with `partition.compress` off.
+    Uncompressed,
+    Nats,
+    /// NATS that syncs each message before it acknowledges it.
+    SyncedNats,
     Kafka,
+    /// Kafka that syncs each batch before it acknowledges it.
+    SyncedKafka,
 }
 
-/// What a row compares Biplane with.
+impl Contender {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Old => "old",
+            Self::New => "new",
+            Self::Ceiling => "ceiling",
+            Self::Uncompressed => "off",
+            Self::Nats => "NATS",
+            Self::SyncedNats => "NATS, synced",
+            Self::Kafka => "Kafka",
+            Self::SyncedKafka => "Kafka, synced",
+        }
+    }
+}
+
+/// What a row compares Biplane with. NATS and Kafka take turns only with their options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rival {
     None,
-    /// It takes turns only with `--nats`.
     Nats,
-    /// It takes turns only with `--kafka`, as [`Contender::Kafka`].
+    SyncedNats,
     Kafka,
     NatsAndKafka,
+    /// NATS with and without syncs.
+    NatsBothWays,
+    /// NATS and Kafka, each with and without syncs.
+    BrokersBothWays,
     Ceiling,
-    /// The new binary with `partition.compress` off.
     Uncompressed,
 }
 
 impl Rival {
-    fn name(self) -> &'static str {
+    fn contenders(self) -> &'static [Contender] {
+        use Contender::{Ceiling, Kafka, Nats, SyncedKafka, SyncedNats, Uncompressed};
         match self {
-            Self::Ceiling => "ceiling",
-            Self::Uncompressed => "off",
-            Self::None | Self::Nats | Self::Kafka | Self::NatsAndKafka => "NATS",
+            Self::None => &[],
+            Self::Nats => &[Nats],
+            Self::SyncedNats => &[SyncedNats],
+            Self::Kafka => &[Kafka],
+            Self::NatsAndKafka => &[Nats, Kafka],
+            Self::NatsBothWays => &[Nats, SyncedNats],
+            Self::BrokersBothWays => &[Nats, SyncedNats, Kafka, SyncedKafka],
+            Self::Ceiling => &[Ceiling],
+            Self::Uncompressed => &[Uncompressed],
         }
     }
 }
@@ -129,8 +162,20 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    pub(crate) fn is_rivals(&self) -> bool {
-        self.contender == Contender::Rival
+    pub(crate) fn is_of_nats(&self) -> bool {
+        matches!(self.contender, Contender::Nats | Contender::SyncedNats)
+    }
+
+    pub(crate) fn is_of_kafka(&self) -> bool {
+        matches!(self.contender, Contender::Kafka | Contender::SyncedKafka)
+    }
+
+    /// Whether NATS or Kafka has the turn, and must sync before it acknowledges.
+    pub(crate) fn rival_syncs(&self) -> bool {
+        matches!(
+            self.contender,
+            Contender::SyncedNats | Contender::SyncedKafka
+        )
     }
 
     /// The server of this turn.
@@ -204,39 +249,34 @@ impl Bench {
     ) {
         println!("\n{title}\n");
         let common = &self.common;
-        let mut reports: [Vec<Report>; 4] = Default::default();
+        let takes_part = |contender: &Contender| match contender {
+            Contender::Old => common.old.is_some(),
+            Contender::Nats | Contender::SyncedNats => common.nats,
+            Contender::Kafka | Contender::SyncedKafka => common.kafka,
+            Contender::New | Contender::Ceiling | Contender::Uncompressed => true,
+        };
+        let all = [&[Contender::Old, Contender::New], rival.contenders()].concat();
+        let all = Vec::from_iter(all.into_iter().filter(takes_part));
+        let mut reports = BTreeMap::<_, Vec<Report>>::new();
         for round in 0..usize::from(common.rounds.unwrap_or(default_rounds)) {
             // No contender always inherits what the same other one left in the caches.
-            let mut order = vec![Contender::Old, Contender::New, Contender::Rival];
-            order.swap(0, round % 2);
-            order.rotate_left(round % 3);
-            order.insert(
-                if round.is_multiple_of(2) {
-                    order.len()
-                } else {
-                    0
-                },
-                Contender::Kafka,
-            );
+            let mut order = all.clone();
+            order.rotate_left(round / 2 % all.len());
+            if round % 2 == 1 {
+                order.reverse();
+            }
             for contender in order {
-                let takes_part = match (contender, rival) {
-                    (Contender::Old, _) => common.old.is_some(),
-                    (Contender::New, _) => true,
-                    (Contender::Rival, Rival::Nats | Rival::NatsAndKafka) => common.nats,
-                    (Contender::Rival, Rival::Ceiling | Rival::Uncompressed) => true,
-                    (Contender::Kafka, Rival::Kafka | Rival::NatsAndKafka) => common.kafka,
-                    (Contender::Rival | Contender::Kafka, _) => false,
-                };
                 let turn = Turn {
                     common,
                     contender,
                     round,
                 };
-                reports[contender as usize].extend(takes_part.then(|| isolated(|| run(&turn))));
+                let report = isolated(|| run(&turn));
+                reports.entry(contender).or_default().push(report);
             }
         }
         self.rows += 1;
-        if !report::print(&reports, rival.name()) {
+        if !report::print(&reports) {
             self.missed.push(title.to_owned());
         }
     }

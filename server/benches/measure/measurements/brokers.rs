@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::small_sends::{Case, PAYLOAD_BYTES, Row, row};
+use crate::fixture::Setting;
 use crate::fixture::kafka::Kafka;
 use crate::fixture::kafka_client::{KafkaProducer, record_batch};
 use crate::fixture::producer::Batch;
 use crate::fixture::usage::Usage;
 use crate::multiplexer::Multiplexer;
 use crate::report::{Report, per};
-use crate::turns::{Bench, Contender, Rival, Sizes, Turn, seconds};
+use crate::turns::{Bench, Rival, Sizes, Turn, seconds};
 
 const LOADS: [&str; 7] = [
     "1x1",
@@ -45,7 +46,7 @@ pub(crate) struct Brokers {
     /// The most seconds that Kafka's JVMs get to warm up before the first load
     #[arg(long, default_value = "240", value_parser = seconds)]
     jvm_warmup: Duration,
-    /// Use `replicated` topics, which wait for no sync, like those of Kafka and NATS
+    /// Use `replicated` topics, which wait for no sync
     #[arg(long)]
     replicated: bool,
 }
@@ -55,14 +56,15 @@ impl Brokers {
         bench.print_probes();
         for nodes in self.sizes.each() {
             let title = format!("brokers; {nodes} node(s)");
-            bench.row(&title, 3, Rival::NatsAndKafka, |turn| {
+            bench.row(&title, 3, Rival::BrokersBothWays, |turn| {
                 self.turn(turn, nodes).expect("a load")
             });
         }
     }
 
     fn turn(&self, turn: &Turn<'_>, nodes: usize) -> io::Result<Report> {
-        let kafka = (turn.contender == Contender::Kafka).then(|| Kafka::launch(nodes));
+        let launch = || Kafka::launch(&Setting::of(nodes), turn.rival_syncs());
+        let kafka = turn.is_of_kafka().then(launch);
         let mut report = match &kafka {
             Some(kafka) => self.warm_up(kafka)?,
             None => Report::default(),
@@ -76,8 +78,8 @@ impl Brokers {
             };
             let figures = match &kafka {
                 Some(kafka) => on_kafka(turn, &case, kafka, &format!("load{index}"))?,
-                None if turn.is_rivals() && row.batch > 1 => continue,
-                None if turn.is_rivals() => case.on_nats(turn)?,
+                None if turn.is_of_nats() && row.batch > 1 => continue,
+                None if turn.is_of_nats() => case.on_nats(turn)?,
                 None => case.on_biplane(turn, &case.launch(turn)),
             };
             report = report.and(figures.of(&row.name()));

@@ -3,9 +3,7 @@
 mod clients;
 mod syncs;
 
-use std::fs::File;
 use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,16 +13,17 @@ use serde_json::json;
 
 use super::small_sends::Publisher;
 use crate::fixture::cluster::Cluster;
-use crate::fixture::disk::Disk;
+use crate::fixture::disk::CLOUD_VOLUME;
 use crate::fixture::nats::Nats;
 use crate::fixture::producer::{Batch, Producers};
 use crate::fixture::sender::{self, Sender};
-use crate::fixture::usage::{Usage, device_of, device_writes};
+use crate::fixture::servers::Servers;
+use crate::fixture::usage::{Usage, device_of};
 use crate::fixture::{Setting, System as _, TOPIC};
 use crate::load::Waits;
 use crate::multiplexer::{Multiplexer, Producer};
-use crate::report::{Report, Target, millis, per};
-use crate::turns::{Bench, Rival, Turn, refuse, seconds, titled};
+use crate::report::{Report, Target, millis};
+use crate::turns::{Bench, Contender, Rival, Turn, refuse, seconds, titled};
 use clients::Consumer;
 
 /// The default `partition.sync_delay`, so the measured time includes a whole round of write-back.
@@ -121,9 +120,9 @@ impl Commits {
                     let title = format!("{title}; {}; {nodes} node(s)", storage.name());
                     let rival = match row {
                         Row::Idle => Rival::None,
-                        _ => Rival::Nats,
+                        _ => Rival::SyncedNats,
                     };
-                    bench.row(&title, 1, rival, |turn| match turn.is_rivals() {
+                    bench.row(&title, 1, rival, |turn| match turn.is_of_nats() {
                         true => case.on_nats(turn).expect("a load on NATS"),
                         false => case.on_biplane(turn).expect("a load"),
                     });
@@ -150,35 +149,6 @@ struct Case {
     warmup: Duration,
 }
 
-/// The servers of a turn, as the operating system sees them.
-struct Servers<'a> {
-    pids: Vec<u32>,
-    folders: Vec<PathBuf>,
-    /// Empty on the local disk.
-    volumes: &'a [Disk],
-}
-
-impl Servers<'_> {
-    /// The write requests and bytes so far, on the devices of all servers.
-    fn device_writes(&self) -> (u64, u64) {
-        let devices = self.folders.iter().take(self.volumes.len().max(1));
-        let add = |sum: (u64, u64), one: (u64, u64)| (sum.0 + one.0, sum.1 + one.1);
-        devices.map(|it| device_writes(it)).fold((0, 0), add)
-    }
-
-    /// The write requests and bytes of one server since `before`.
-    fn device_writes_since(&self, before: (u64, u64)) -> (f64, f64) {
-        let (now, count) = (self.device_writes(), self.folders.len() as u64);
-        (per(now.0 - before.0, count), per(now.1 - before.1, count))
-    }
-
-    /// Writes out what is dirty in the page cache, so that it does not count for what follows.
-    fn sync(&self) -> io::Result<()> {
-        let sync = |folder| Ok(rustix::fs::syncfs(File::open(folder)?)?);
-        self.folders.iter().try_for_each(sync)
-    }
-}
-
 impl Case {
     fn setting(&self) -> Setting {
         Setting {
@@ -203,18 +173,13 @@ impl Case {
         let load = Multiplexer::start(senders, producers.partitions as usize)?;
         let consume = || Consumer::of_biplane(cluster.client(), producers.partitions);
         let consumer = self.row.has_consumer().then(consume);
-        let servers = Servers {
-            pids: cluster.pids(),
-            folders: Vec::from_iter((0..self.nodes).map(|node| cluster.nodes.data(node))),
-            volumes: &cluster.disks,
-        };
-        self.measure(turn, &servers, load, consumer)
+        self.measure(turn, &Servers::of_biplane(&cluster), load, consumer)
     }
 
     /// One stream has a subject in place of each partition.
     fn on_nats(&self, turn: &Turn<'_>) -> io::Result<Report> {
         let producers = self.row.producers();
-        let mut nats = Nats::launch_durable(&self.setting());
+        let mut nats = Nats::launch_with(&self.setting(), true);
         nats.create_stream(TOPIC, &format!("{TOPIC}.*"));
         let subjects =
             Vec::from_iter((0..producers.partitions).map(|at| format!("{TOPIC}.{at:03}")));
@@ -229,12 +194,7 @@ impl Case {
             .row
             .has_consumer()
             .then(|| Consumer::of_nats(&mut nats));
-        let servers = Servers {
-            pids: nats.pids(),
-            folders: Vec::from_iter((0..self.nodes).map(|node| nats.data(node))),
-            volumes: &nats.disks,
-        };
-        self.measure(turn, &servers, load, consumer)
+        self.measure(turn, &Servers::of_nats(&nats), load, consumer)
     }
 
     fn measure(
@@ -245,7 +205,7 @@ impl Case {
         consumer: Option<Consumer>,
     ) -> io::Result<Report> {
         servers.sync()?;
-        servers.volumes.iter().for_each(Disk::limit_as_cloud_volume);
+        servers.limit(CLOUD_VOLUME)?;
         load.run(Instant::now() + self.warmup, Duration::ZERO, |_, _| ())?;
         if self.row == Row::Idle {
             drop(load);
@@ -272,13 +232,13 @@ impl Case {
         let waits = Waits::from_iter(latencies);
         let batch_bytes = self.row.producers().batch.bytes() as f64;
         let amplification = (self.row == Row::Large).then_some(bytes / sends / batch_bytes);
-        let as_before = Target::AtMostOld(1.03);
+        let as_before = Target::AtMostOf(1.03, Contender::Old);
         let micros = |cpu_seconds: f64| cpu_seconds * 1e6 / sends;
         Ok(Report::default()
             .check(
                 "sends a second",
                 sends / seconds,
-                Target::AtLeastOld(self.gain()),
+                Target::AtLeastOf(self.gain(), Contender::Old),
             )
             .figure("device writes for a send", writes / sends)
             .check("bytes written / acknowledged", amplification, as_before)
@@ -307,13 +267,17 @@ impl Case {
         let dirtied = Usage::of(&servers.pids).since(&usage).written as f64;
         // Other programs write to the local disk too.
         let target = match self.storage {
-            Storage::Cloud => Target::AtMostOld(1.0),
+            Storage::Cloud => Target::AtMostOf(1.0, Contender::Old),
             Storage::Local => Target::None,
         };
         Ok(Report::default()
             .figure("device writes after the last send", write_back)
             .check("device writes while idle", writes, target)
-            .check("bytes written while idle", dirtied, Target::AtMostOld(1.0)))
+            .check(
+                "bytes written while idle",
+                dirtied,
+                Target::AtMostOf(1.0, Contender::Old),
+            ))
     }
 
     /// The rate that is wanted, in multiples of that of 0.6.0, where each partition of a single

@@ -24,7 +24,7 @@ use crate::fixture::{MB, STREAM, Setting, System as _, TOPIC};
 use crate::limits::nodes::MIB;
 use crate::load::Waits;
 use crate::multiplexer::{Multiplexer, Producer};
-use crate::report::Target::{AtLeast, AtMost, AtMostRival};
+use crate::report::Target::{AtLeast, AtMost, AtMostOf};
 use crate::report::{Report, Target, millis, per};
 use crate::support::wait_until;
 use crate::turns::{Bench, Contender, Rival, Turn, titled};
@@ -249,7 +249,11 @@ fn steady(turn: &Turn<'_>, cluster: &mut Cluster, row: &Steady) -> io::Result<Re
         .figure("plain MB/s", rate * per(bodies.mean_bytes(), MB))
         .check("share of the offered rate", share, AtLeast(0.99))
         .figure("p50, ms", millis(waits.percentile(50)))
-        .check("p99, ms", millis(waits.percentile(99)), AtMostRival(2.0))
+        .check(
+            "p99, ms",
+            millis(waits.percentile(99)),
+            AtMostOf(2.0, Contender::Uncompressed),
+        )
         .figure("longest, ms", millis(waits.percentile(100)))
         .check("refusals", f64::from(refusals), Target::ZERO)
         .check("compressed segments", compressed as f64, AtLeast(4.0))

@@ -72,9 +72,9 @@ impl Case {
     fn turn(&self, turn: &Turn<'_>) -> io::Result<Report> {
         let events = RefCell::new(Events::new());
         let (messages, bytes) = match turn.contender {
-            Contender::Old | Contender::New => self.on_biplane(turn, &events)?,
-            Contender::Rival => self.on_nats(turn, &events)?,
+            Contender::Nats => self.on_nats(turn, &events)?,
             Contender::Kafka => self.on_kafka(turn, &events)?,
+            _ => self.on_biplane(turn, &events)?,
         };
         Ok(Report::default()
             .figure("bytes on disk for a message", per(bytes, messages))
@@ -138,7 +138,7 @@ impl Case {
 
     /// The broker compresses each batch, and so stores what a producer with zstd would send.
     fn on_kafka(&self, turn: &Turn<'_>, events: &RefCell<Events>) -> io::Result<(u64, u64)> {
-        let kafka = Kafka::launch(1);
+        let kafka = Kafka::launch(&Setting::of(1), false);
         let codec = if self.compresses { "zstd" } else { "producer" };
         kafka.create_topic(TOPIC, 1, &[("compression.type", codec)]);
         let payload = |_| events.borrow_mut().payload();

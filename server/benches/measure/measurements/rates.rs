@@ -15,7 +15,7 @@ use crate::fixture::cluster::Cluster;
 use crate::fixture::official::{self, Transport};
 use crate::fixture::store::Rules;
 use crate::fixture::usage::Usage;
-use crate::fixture::{MB, STREAM, Setting, System as _};
+use crate::fixture::{MB, STREAM, Setting};
 use crate::load::{Client, Load, Outcome, Pace};
 use crate::report::{Report, millis, per};
 use crate::support::deployment::{LOG_FILES, Listener};
@@ -102,7 +102,7 @@ impl Rates {
             // Consumers need all that was sent.
             retention: (self.steady && row != Row::Consume4).then_some(STEADY),
         };
-        if turn.is_rivals() {
+        if turn.contender == Contender::Ceiling {
             let ceiling = match row {
                 Row::Large1 | Row::Large4 | Row::Consume4 => Ceiling::chain(nodes, rules),
                 Row::Small8 | Row::Small64 | Row::Small1 => Ceiling::responder(),
@@ -121,9 +121,11 @@ impl Rates {
         if self.steady {
             setting.sections += "[data_maintenance.messages]\ninterval = \"50ms\"\n";
         }
-        if transport == Transport::Quic {
-            setting.listeners = &[Listener::Http, Listener::Quic];
-        }
+        setting.listeners = match transport {
+            Transport::Quic => &[Listener::Http, Listener::Quic],
+            Transport::WebSocket => &[Listener::Http, Listener::WebSocket],
+            Transport::Tcp | Transport::Tls | Transport::Http => &[Listener::Http],
+        };
         let mut cluster = Cluster::launch(turn, &setting);
         let durability = if rules.is_persisted {
             "persisted"
@@ -138,11 +140,7 @@ impl Rates {
         for client in 0..row.shape().0 {
             cluster.create_topic_with(&topic(client), 1, &settings);
         }
-        let ports = cluster.nodes.ports(cluster.primary());
-        let address = match transport {
-            Transport::Quic => ports.quic.address,
-            Transport::Tcp | Transport::Tls => ports.tcp.address,
-        };
+        let address = transport.address(&cluster);
         self.measure(turn, row, (transport, address), &cluster.pids())
     }
 
@@ -188,7 +186,7 @@ impl Rates {
             .figure("peak memory, MB", per(usage.peak, MB));
         for (thread, nanos) in &usage.cpu_nanos {
             let share = *nanos as f64 / 1e9 / cpu;
-            if share >= 0.01 && !turn.is_rivals() {
+            if share >= 0.01 && turn.contender != Contender::Ceiling {
                 report = report.figure(&format!("share of the CPU in `{thread}`"), share);
             }
         }

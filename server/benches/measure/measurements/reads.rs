@@ -94,7 +94,7 @@ impl Reads {
             Row::Group => (16, 16, 20_000),
             Row::Readers => (200, 1, 200),
         };
-        let (mut source, pids): (Box<dyn Source>, _) = if turn.is_rivals() {
+        let (mut source, pids): (Box<dyn Source>, _) = if turn.is_of_nats() {
             let mut nats = Nats::launch(&Setting::of(nodes));
             nats.create_topic(TOPIC, partitions);
             let pids = nats.pids();

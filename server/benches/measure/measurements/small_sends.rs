@@ -21,7 +21,7 @@ use crate::multiplexer::{Answer, Multiplexer, Producer};
 use crate::report::{Report, Target};
 use crate::support::deployment::LOG_FILES;
 use crate::support::{PASSWORD, Random, USER};
-use crate::turns::{Bench, Rival, Sizes, Turn, seconds};
+use crate::turns::{Bench, Contender, Rival, Sizes, Turn, seconds};
 
 pub(super) const PAYLOAD_BYTES: usize = 100;
 const SECONDS: u64 = 5;
@@ -37,7 +37,7 @@ pub(crate) struct SmallSends {
     /// Seconds of load before the measured time
     #[arg(long, default_value = "3", value_parser = seconds)]
     warmup: Duration,
-    /// Use `replicated` topics, which wait for no sync, like those of NATS
+    /// Use `replicated` topics, which wait for no sync
     #[arg(long)]
     replicated: bool,
 }
@@ -88,10 +88,10 @@ impl SmallSends {
                 };
                 let rival = match row.batch > 1 {
                     true => Rival::None,
-                    false => Rival::Nats,
+                    false => Rival::NatsBothWays,
                 };
                 let title = format!("{}; {nodes} node(s)", row.name());
-                bench.row(&title, 3, rival, |turn| match turn.is_rivals() {
+                bench.row(&title, 3, rival, |turn| match turn.is_of_nats() {
                     true => case.on_nats(turn).expect("a load on NATS"),
                     false => {
                         let cluster = case.launch(turn);
@@ -153,7 +153,7 @@ impl Case {
     /// One stream has a subject in place of each partition.
     pub(super) fn on_nats(&self, turn: &Turn<'_>) -> io::Result<Report> {
         let row = self.row;
-        let mut nats = Nats::launch(&Setting::of(self.nodes));
+        let mut nats = Nats::launch_with(&Setting::of(self.nodes), turn.rival_syncs());
         nats.create_stream("load", "load.*");
         // The subjects have one length, so a producer changes its frame in place.
         let subjects = Vec::from_iter((0..row.partitions).map(|at| format!("load.{at:03}")));
@@ -190,15 +190,26 @@ impl Case {
         Ok((sends, self.report(turn, sends as f64, micros, cpu)))
     }
 
+    /// The old binary stands for 0.7.0.
+    fn target(&self) -> Target {
+        match (self.nodes, self.row.producers) {
+            _ if !self.is_persisted || self.row.batch > 1 => Target::NO_SLOWER,
+            (_, 1) => Target::AtLeastOf(1.0, Contender::SyncedNats),
+            (3, 64) => Target::AtLeastOf(1.5, Contender::Old),
+            _ => Target::NO_SLOWER,
+        }
+    }
+
     fn report(&self, turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu: [f64; 2]) -> Report {
         let [p50, p99, longest] = micros.map(|micros| micros / 1e3);
         let [nodes, client] = cpu.map(|seconds| seconds * 1e6 / sends);
         let rate = sends / turn.window(SECONDS).as_secs_f64();
-        let report = match self.row.batch {
-            1 => Report::default().figure("sends a second", rate),
-            batch => Report::default().figure("messages a second", rate * batch as f64),
+        let (name, rate) = match self.row.batch {
+            1 => ("sends a second", rate),
+            batch => ("messages a second", rate * batch as f64),
         };
-        report
+        Report::default()
+            .check(name, rate, self.target())
             .figure("p50, ms", p50)
             .figure("p99, ms", p99)
             .figure("longest, ms", longest)

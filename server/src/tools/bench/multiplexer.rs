@@ -105,8 +105,13 @@ impl<P: Producer> Multiplexer<P> {
             partitions,
             next_partition: 0,
         };
-        multiplexer.drive(End::AfterSends(partitions), Duration::ZERO, |_, _| ())?;
+        multiplexer.run_sends(partitions)?;
         Ok(multiplexer)
+    }
+
+    /// Makes so many sends at the highest rate.
+    pub(super) fn run_sends(&mut self, count: usize) -> io::Result<()> {
+        self.drive(End::AfterSends(count), Duration::ZERO, |_, _| ())
     }
 
     /// Begins a send every `gap` until `end`, and reports each with the time of its

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::Storage;
-use crate::fixture::disk::Disk;
+use crate::fixture::disk::{CLOUD_VOLUME, Disk};
 use crate::load::{Waits, timed};
 use crate::support::TestFolder;
 
@@ -24,7 +24,9 @@ pub(super) fn print(storage: Storage) {
         None => parent.path(),
     };
     let files = ["first", "second"].map(|name| preallocated(&folder.join(name)));
-    volume.iter().for_each(Disk::limit_as_cloud_volume);
+    if let Some(volume) = &volume {
+        volume.limit_to(CLOUD_VOLUME).expect("the disk runs");
+    }
     let [one, parallel, sequence] = sample(&files).map(|times| {
         let median = Waits::from_iter(times).percentile(50);
         median.as_micros()
