@@ -11,8 +11,8 @@
 //!
 //! The page cache takes a burst faster than most disks, so unsynced flushes use it.
 //!
-//! Two batches of a single node's redo files may be in flight at once. The page cache can keep both
-//! in one large folio, and would then write the second only after the first. So they bypass it too.
+//! The batches of the redo files bypass it too. It keeps those files in large folios: each sync would
+//! walk a whole folio, and a second batch in it would be written only after the first.
 //!
 //! What a peer catches up with is read once. A large read of which the page cache has all comes
 //! from there; any other comes around it as well.

@@ -192,11 +192,10 @@ impl Files {
         } else {
             // Acknowledgements stop while a flush waits for the disk, as a direct one can.
             let is_flush = !sync && !is_background(queue);
-            let is_redo_batch = || self.replica.is_alone && GroupCommit::is_urgent(queue);
             let is_direct = route == Route::Alone
                 && !is_flush
                 && len < BACKLOG_MIN
-                && (direct.is_worth(len) || is_redo_batch() && direct.is_possible())
+                && (direct.is_worth(len) || GroupCommit::is_urgent(queue) && direct.is_possible())
                 && !is_served_by(self.replica.id, data)
                 && !is_compressed_below();
             let write_cached = || write_at(&file, offset, data);
