@@ -129,14 +129,17 @@ impl Handles {
         }
     }
 
-    /// Sweeps if that is due. A reader then also notices a file that an operator has replaced.
-    pub(super) fn close_unused(&self) {
-        if self.is_sweep_due.swap(false, Ordering::Relaxed) {
-            self.close(|cache| {
-                let last_sweep = std::mem::replace(&mut cache.swept_clock, cache.clock);
-                cache.take_unused_after(last_sweep)
-            });
-        }
+    /// Whether the caller must [sweep](Self::sweep).
+    pub(super) fn claim_sweep(&self) -> bool {
+        self.is_sweep_due.swap(false, Ordering::Relaxed)
+    }
+
+    /// Closes the unused files. A reader then also notices a file that an operator has replaced.
+    pub(super) fn sweep(&self) {
+        self.close(|cache| {
+            let last_sweep = std::mem::replace(&mut cache.swept_clock, cache.clock);
+            cache.take_unused_after(last_sweep)
+        });
     }
 
     /// The file `path` if it is open. Nothing is opened or closed.
@@ -237,7 +240,9 @@ mod tests {
         for (now, queues) in [(SWEEP_TICKS, [0, 1]), (2 * SWEEP_TICKS, [1, 2])] {
             use_files(&handles, &queues);
             handles.tick(now);
-            handles.close_unused();
+            if handles.claim_sweep() {
+                handles.sweep();
+            }
         }
         assert_eq!(open_queues(&handles), [1, 2]);
     }

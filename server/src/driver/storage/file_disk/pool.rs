@@ -7,9 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle, Thread, ThreadId};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use biplane_journal::{DiskCompletion, DiskRequest, QueueId};
+use biplane_journal::{DiskCompletion, DiskRequest, GroupCommit, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::execute::{Files, Worker};
@@ -34,7 +34,7 @@ struct State {
     threads: Vec<JoinHandle<()>>,
     /// Those of them that have a job.
     busy: usize,
-    /// Those that sleep; the last has slept the shortest.
+    /// Those that sleep or are about to; the last has slept the shortest.
     idle: Vec<Thread>,
     /// One is woken at a time, and it wakes the next.
     waking: Option<ThreadId>,
@@ -81,7 +81,14 @@ impl Pool {
 
     pub(super) fn submit(&self, requests: impl Iterator<Item = DiskRequest>) {
         let mut state = self.state.lock();
-        requests.for_each(|request| state.scheduler.submit(request));
+        for request in requests {
+            // A client waits for both mirrors of a batch, so the second does not wait until the
+            // thread of the first has woken.
+            if GroupCommit::is_urgent(request.queue) {
+                state.waking = None;
+            }
+            state.scheduler.submit(request);
+        }
         wake_one(state);
     }
 
@@ -118,6 +125,7 @@ impl Pool {
         let mut queues = Vec::new();
         while let Some(job) = next.take().or_else(|| self.wait(&mut worker)) {
             self.execute(job, &mut worker, &mut done);
+            let sweeps = self.files.handles.claim_sweep();
             queues.extend(done.iter().map(|completion| completion.queue));
             // The woken loop may take this CPU at once. If it found the queue busy then, it would
             // hand over its next request too, and so each one after.
@@ -128,9 +136,15 @@ impl Pool {
                     state.scheduler.finish(queue);
                 }
                 next = self.take_job(&mut state);
+                // That next request should come to this thread, which needs no wake-up.
+                if next.is_none() && !sweeps {
+                    state.idle.push(thread::current());
+                }
                 wake_one(state);
             });
-            self.files.handles.close_unused();
+            if sweeps {
+                self.files.handles.sweep();
+            }
         }
     }
 
@@ -168,13 +182,15 @@ impl Pool {
 
     /// Sleeps until there is a job; `None` when the pool is closed.
     fn wait(self: &Arc<Self>, worker: &mut Worker) -> Option<Job> {
-        let own = thread::current();
+        let (own, idle_since) = (thread::current(), Instant::now());
         let mut has_memory = true;
         loop {
             let mut state = self.state.lock();
             state.waking.take_if(|woken| *woken == own.id());
             let place = state.idle.iter().rposition(|idle| idle.id() == own.id());
-            let has_slept = place.map(|place| state.idle.remove(place)).is_some();
+            if let Some(place) = place {
+                state.idle.remove(place);
+            }
             let job = self.take_job(&mut state);
             if job.is_some() || state.is_closed {
                 wake_one(state);
@@ -183,7 +199,7 @@ impl Pool {
             let place = place.unwrap_or(state.idle.len());
             state.idle.insert(place, own.clone());
             drop(state);
-            if has_slept && std::mem::take(&mut has_memory) {
+            if idle_since.elapsed() >= IDLE_PERIOD && std::mem::take(&mut has_memory) {
                 worker.release_memory();
             }
             if has_memory {
