@@ -65,6 +65,9 @@ pub(crate) const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;
 pub(crate) const GATHERED_BYTES_MAX: u64 = 256 << 10;
 /// A write of up to this many bytes is always gathered.
 const SMALL_BYTES: u64 = 16 << 10;
+/// With at most this many bytes in flight, the logs wait for the disk's latency and not for its
+/// rate. A write that stays within that is gathered without an allowance.
+const LIGHT_LOAD_BYTES: u64 = 48 << 10;
 
 /// The allowance for larger writes grows by 1 MB a second, up to the size of a redo file.
 const ALLOWANCE_BYTES_PER_TICK: u64 = 10_000;
@@ -157,7 +160,7 @@ pub struct GroupCommit {
     queued: VecDeque<DiskRequest>,
     /// Bytes of writes above [`SMALL_BYTES`] that may still be gathered.
     allowance: u64,
-    /// Writes in the batch that is being written.
+    /// Writes in the batch that is being written. Their data has moved to `dirty`.
     writing: Option<Vec<DiskRequest>>,
     /// Writes of the present epoch, whose files do not have them yet.
     dirty: BTreeMap<DiskPath, Writes>,
@@ -320,9 +323,11 @@ impl GroupCommit {
     /// Whether to gather a write of this length. That saves a sync and costs two more copies, which
     /// only a disk with little else to write can afford for more than a few pages.
     fn is_gathered(&self, len: u64) -> bool {
-        len <= SMALL_BYTES
-            || len <= self.allowance
-                && len + self.bytes_in_flight() <= self.config.gathered_bytes_max
+        let in_flight_max = match len <= self.allowance {
+            true => self.config.gathered_bytes_max,
+            false => LIGHT_LOAD_BYTES,
+        };
+        len <= SMALL_BYTES || len + self.bytes_in_flight() <= in_flight_max
     }
 
     /// Charges a write to the allowance. One that is not gathered counts too, so a sustained load

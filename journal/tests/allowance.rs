@@ -97,6 +97,14 @@ fn a_sustained_load_above_the_allowance_is_written_once_until_it_eases() {
 }
 
 #[test]
+fn the_small_sends_of_many_producers_to_one_log_are_gathered_without_an_allowance() {
+    let mut log = Log::new();
+    log.gathered_of(300, 0);
+    assert!((0..1_000).all(|_| log.is_gathered(0, 64 * 620)));
+    assert!(!log.is_gathered(0, MEDIUM));
+}
+
+#[test]
 fn writes_that_are_too_large_to_gather_leave_the_allowance_to_others() {
     let mut log = Log::new();
     assert!((0..20).all(|_| !log.is_gathered(0, 1 << 20)));
