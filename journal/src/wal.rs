@@ -400,6 +400,17 @@ impl Wal {
         self.pump(out);
     }
 
+    /// Whether this completion changes nothing, so that the caller may drop it: the records of an
+    /// append have succeeded, and the completion of their witness rows follows.
+    #[must_use]
+    pub fn can_skip(&self, completion: &DiskCompletion) -> bool {
+        self.is_first_of_pair(completion) && completion.result.is_ok()
+    }
+
+    fn is_first_of_pair(&self, completion: &DiskCompletion) -> bool {
+        self.step == Step::Pair && completion.token + 1 == self.token
+    }
+
     /// Takes the completion of a request of this log's queue. A request that found the disk full is
     /// retried by [`Wal::tick`].
     ///
@@ -419,7 +430,7 @@ impl Wal {
             completion.queue == self.config.queue,
             "the queue is this log's own"
         );
-        if self.step == Step::Pair && completion.token + 1 == self.token {
+        if self.is_first_of_pair(&completion) {
             self.pair_error = completion.result.err();
             return Ok(());
         }

@@ -12,7 +12,7 @@
 //! cluster, group and the number of the row, so a row is valid in one place only.
 
 use biplane_wire::{Checksum, Message, PrepareHeader, View};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk::Chunk;
 use crate::path::DiskPath;
@@ -90,7 +90,7 @@ pub(crate) fn path_of(log: &DiskPath) -> DiskPath {
 
 /// The bytes of `rows`, the first of which is row number `first` of the file.
 pub(crate) fn encode(scope: LogScope, first: usize, rows: impl Iterator<Item = Row>) -> Vec<Chunk> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(rows.size_hint().0 * ROW_BYTES);
     for (number, row) in (first..).zip(rows) {
         let start = bytes.len();
         bytes.extend(row.op.to_le_bytes());
@@ -122,11 +122,12 @@ pub(crate) fn decode(scope: LogScope, bytes: &[u8]) -> Vec<Option<Row>> {
 }
 
 fn seal(scope: LogScope, number: usize, fields: &[u8]) -> [u8; 8] {
-    let mut hasher = Xxh3::new();
-    hasher.update(b"biplwit1");
-    hasher.update(&scope.cluster.0.to_le_bytes());
-    hasher.update(&scope.group.0.to_le_bytes());
-    hasher.update(&(number as u64).to_le_bytes());
-    hasher.update(fields);
-    hasher.digest().to_le_bytes()
+    // The streaming hasher takes longer to set up than a row takes to hash.
+    let mut bytes = [0; 40 + FIELD_BYTES];
+    bytes[..8].copy_from_slice(b"biplwit1");
+    bytes[8..24].copy_from_slice(&scope.cluster.0.to_le_bytes());
+    bytes[24..32].copy_from_slice(&scope.group.0.to_le_bytes());
+    bytes[32..40].copy_from_slice(&(number as u64).to_le_bytes());
+    bytes[40..].copy_from_slice(fields);
+    xxh3_64(&bytes).to_le_bytes()
 }

@@ -130,7 +130,7 @@ pub(super) fn file_len_min(data_bytes: u64) -> u64 {
     BLOCK_BYTES + stored_len(ENTRY_BYTES + PATH_BYTES_MAX as u64 + data_bytes) + stored_len(0)
 }
 
-/// A batch and its copy as chunks that share the frames they hold.
+/// A batch and its copy.
 pub(super) fn encode(head: Head, requests: &[DiskRequest], salt: u64) -> Vec<Chunk> {
     let writes = requests.iter().filter_map(|request| match &request.op {
         DiskOp::Write {
@@ -138,55 +138,73 @@ pub(super) fn encode(head: Head, requests: &[DiskRequest], salt: u64) -> Vec<Chu
         } => Some((path, *offset, &data[..])),
         _ => None,
     });
-    let mut chunks = encode_once(head, writes, salt);
-    let count = chunks.len();
-    let mut front = chunks[0].slices()[0].to_vec();
-    front[..8].copy_from_slice(&COPY_MAGIC.to_le_bytes());
-    chunks.push(Chunk::from(front));
-    chunks.extend_from_within(1..count);
-    chunks
+    let (front, entries) = encode_parts(head, writes, salt);
+    let mut copy = front;
+    copy[..8].copy_from_slice(&COPY_MAGIC.to_le_bytes());
+    let chunk = |front: Front| Chunk::Bytes(Arc::new(front));
+    vec![chunk(front), entries.clone(), chunk(copy), entries]
 }
 
-/// A batch without its copy. The first chunk is its head.
+/// A batch without its copy.
 pub(super) fn encode_once<'a>(
     head: Head,
-    writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])>,
+    writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])> + Clone,
     salt: u64,
 ) -> Vec<Chunk> {
-    let most = writes.size_hint().1.unwrap_or(0);
-    let mut chunks = Vec::with_capacity(2 * (2 + 4 * most));
-    let mut length: u64 = 0;
+    let (front, entries) = encode_parts(head, writes, salt);
+    vec![Chunk::Bytes(Arc::new(front)), entries]
+}
+
+/// The bytes of a [`Head`] with the rest of a batch's header.
+type Front = [u8; HEAD_BYTES as usize];
+
+/// Returns a batch's header, and its padded entries. Those are copied into one buffer, which costs
+/// less than sharing hundreds of small pieces with the disk thread.
+fn encode_parts<'a>(
+    head: Head,
+    writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])> + Clone,
+    salt: u64,
+) -> (Front, Chunk) {
+    let lengths = writes
+        .clone()
+        .map(|(path, _, data)| entry_bytes(path, data));
+    let length: u64 = lengths.sum();
+    let padded = (batch_len(length) - HEAD_BYTES) as usize;
+    let mut entries: Arc<[u8]> = std::iter::repeat_n(0, padded).collect();
+    let mut rest = Arc::get_mut(&mut entries).expect("a new buffer");
     let mut count: u32 = 0;
     for (path, offset, data) in writes {
         let name = path.as_str().as_bytes();
-        let mut entry = Vec::with_capacity(16 + name.len());
-        entry.extend(u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes());
-        entry.extend([0; 2]);
-        let data_len = u32::try_from(Chunk::total(data)).unwrap_or(u32::MAX);
-        entry.extend(data_len.to_le_bytes());
-        entry.extend(offset.to_le_bytes());
-        entry.extend(name);
-        chunks.push(Chunk::from(entry));
-        chunks.extend(data.iter().cloned());
-        length += entry_bytes(path, data);
+        put(&mut rest, &(name.len() as u32).to_le_bytes());
+        put(&mut rest, &(Chunk::total(data) as u32).to_le_bytes());
+        put(&mut rest, &offset.to_le_bytes());
+        put(&mut rest, name);
+        for slice in data.iter().flat_map(Chunk::slices) {
+            put(&mut rest, slice);
+        }
         count += 1;
     }
-    let mut front = Vec::with_capacity(48);
+    let mut front: Front = [0; _];
+    let (fields, checksum) = front.split_at_mut(HEAD_BYTES as usize - 8);
+    let mut rest = &mut fields[..];
     for field in [BATCH_MAGIC, head.epoch, head.batch, head.retired] {
-        front.extend(field.to_le_bytes());
+        put(&mut rest, &field.to_le_bytes());
     }
-    front.extend(u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes());
-    front.extend(count.to_le_bytes());
+    put(&mut rest, &(length as u32).to_le_bytes());
+    put(&mut rest, &count.to_le_bytes());
     let mut hasher = Xxh3::with_seed(salt);
-    hasher.update(&front);
-    for slice in chunks.iter().flat_map(Chunk::slices) {
-        hasher.update(slice);
-    }
-    front.extend(hasher.digest().to_le_bytes());
-    let padding = batch_len(length) - HEAD_BYTES - length;
-    chunks.insert(0, Chunk::from(front));
-    chunks.push(zeros(padding));
-    chunks
+    hasher.update(fields);
+    hasher.update(&entries[..length as usize]);
+    checksum.copy_from_slice(&hasher.digest().to_le_bytes());
+    (front, Chunk::Bytes(entries))
+}
+
+/// Fills the start of `rest` with `bytes`, and advances it.
+fn put(rest: &mut &mut [u8], bytes: &[u8]) {
+    let start = rest.split_off_mut(..bytes.len());
+    start
+        .expect("a buffer of the batch's length")
+        .copy_from_slice(bytes);
 }
 
 /// A chunk of zeros.

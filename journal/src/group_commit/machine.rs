@@ -247,20 +247,28 @@ impl GroupCommit {
         self.flush_files(out);
     }
 
-    fn write_batch(&mut self, writes: Vec<DiskRequest>, length: u64, out: &mut Vec<DiskRequest>) {
+    fn write_batch(
+        &mut self,
+        mut writes: Vec<DiskRequest>,
+        length: u64,
+        out: &mut Vec<DiskRequest>,
+    ) {
         let head = Head {
             epoch: self.epoch,
             batch: self.batch,
             retired: self.flushed,
         };
         let data = encode(head, &writes, self.config.salt);
-        for request in &writes {
+        for request in &mut writes {
             if let DiskOp::Write {
                 path, offset, data, ..
-            } = &request.op
+            } = &mut request.op
             {
-                let file_writes = self.dirty.entry(path.clone()).or_default();
-                file_writes.push((*offset, data.clone()));
+                let write = (*offset, std::mem::take(data));
+                match self.dirty.get_mut(path) {
+                    Some(earlier) => earlier.push(write),
+                    None => _ = self.dirty.insert(path.clone(), vec![write]),
+                }
             }
         }
         let op = DiskOp::Write {

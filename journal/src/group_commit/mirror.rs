@@ -146,7 +146,7 @@ impl Mirrors {
     /// their own files.
     pub fn append<'a>(
         &mut self,
-        writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])>,
+        writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])> + Clone,
         retires_previous: bool,
     ) -> [(QueueId, DiskOp); 2] {
         let first_queue = MIRROR_QUEUES.start + self.batch % 2 * 2;

@@ -83,6 +83,9 @@ impl Group {
         if done.queue == self.part.queues.superblock() {
             self.on_superblock(&done, cx);
         } else if done.queue == self.part.queues.prepare_log() {
+            if self.storage.log.can_skip(&done) {
+                return;
+            }
             self.storage.log.on_write(done, &mut self.part, cx);
         } else if !self.on_segment_repair_disk(&done, cx) {
             self.on_shared_queue(done, cx);

@@ -274,6 +274,11 @@ impl PrepareLog {
         is_ready
     }
 
+    /// See [`Wal::can_skip`].
+    pub(crate) fn can_skip(&self, done: &DiskCompletion) -> bool {
+        self.wal.as_ref().is_some_and(|wal| wal.can_skip(done))
+    }
+
     /// Handles a completion of the prepare log's queue. An error that the log cannot retry halts
     /// the node.
     pub(crate) fn on_write(
