@@ -13,6 +13,7 @@
 //! | `peer` | the links to the other replicas |
 //! | `queries` | what HTTP asks the loop outside the client protocol |
 //! | `connection` | clients over TCP, WebSocket and QUIC |
+//! | `messages` | the key of a message, and its form in JSON |
 //! | `http` | REST, metrics, and the cluster page, whose scripts are served as they are |
 //! | `node` | the start of ports and threads, the loop, its workers, the encryption keys |
 //!
@@ -30,6 +31,7 @@ pub(crate) mod print;
 pub(crate) mod connection;
 pub(crate) mod http;
 pub(crate) mod limits;
+pub(crate) mod messages;
 pub(crate) mod net;
 pub mod node;
 pub(crate) mod observe;

@@ -11,6 +11,7 @@ mod failover;
 mod first_send;
 mod history;
 mod interfaces;
+mod ingest;
 mod memory;
 mod neighbours;
 mod network;
@@ -47,6 +48,8 @@ pub(crate) enum Measurement {
     DeviceWrites(device_writes::DeviceWrites),
     /// What `partition.compress` gains and costs; needs about 4 GB of disk space for each node
     Compression(compression::Compression),
+    /// Lines over HTTP, beside `biplane bench produce`
+    Ingest(ingest::Ingest),
     /// The bytes on disk for a message, plain and compressed, beside Kafka and NATS
     DiskSpace(disk_space::DiskSpace),
     /// Small sends beside a busy topic
@@ -82,6 +85,7 @@ impl Measurement {
             Self::Copy(options) => options.run(bench),
             Self::DeviceWrites(options) => options.run(bench),
             Self::Compression(options) => options.run(bench),
+            Self::Ingest(options) => options.run(bench),
             Self::DiskSpace(options) => options.run(bench),
             Self::Neighbours(options) => options.run(bench),
             Self::Failover(options) => options.run(bench),

@@ -26,6 +26,7 @@ mod context;
 mod cors;
 mod forward;
 mod handlers;
+mod ingest;
 mod issuers;
 mod jwt;
 mod listener;
@@ -42,6 +43,7 @@ mod route;
 mod sessions;
 mod shapes;
 mod sizes;
+mod statuses;
 mod trace;
 mod ui;
 mod writes;
@@ -92,6 +94,8 @@ pub(crate) struct Web {
     last_connection: AtomicU64,
     /// Requests seen.
     requests: AtomicU64,
+    /// Ingested messages for which a key was asked, and none found.
+    ingested_without_key: AtomicU64,
     /// Partition writes in flight.
     partition_writes: Arc<Share>,
     /// Requests being forwarded to other nodes.
@@ -170,6 +174,7 @@ impl Web {
             roster: setup.roster,
             last_connection: AtomicU64::new(FIRST_CONNECTION),
             requests: AtomicU64::new(0),
+            ingested_without_key: AtomicU64::new(0),
             partition_writes: Share::new(writes::NODE_WRITES_MAX),
             forwards_in_flight: places::Places::new(forward::FORWARDS_MAX),
         }

@@ -68,6 +68,7 @@ pub(crate) struct Limits {
     unwritten: Arc<Unwritten>,
     polls_wait: Arc<AtomicBool>,
     pub(crate) login_timeout: Duration,
+    pub(crate) http_ingest_max: usize,
     /// For the metrics alone.
     pub(crate) http_body_max: usize,
     pub(crate) sessions_max: usize,
@@ -83,6 +84,7 @@ pub(crate) struct Counts {
     pub(crate) http_requests: AtomicU64,
     pub(crate) http_head_size: AtomicU64,
     pub(crate) http_body_size: AtomicU64,
+    pub(crate) http_ingest_size: AtomicU64,
     pub(crate) login_queue: AtomicU64,
     pub(crate) logins_abandoned: AtomicU64,
     pub(crate) login_timeout: AtomicU64,
@@ -152,6 +154,7 @@ impl Limits {
             oversize: Share::new(1),
             warned_bytes: AtomicUsize::new(shares.requests),
             login_timeout: config.node.login_timeout.0,
+            http_ingest_max: config.http.max_ingest_size.as_usize(),
             http_body_max: config.http.max_request_size.as_usize(),
             sessions_max: config.metadata.clients_table_max,
             nodes: if config.cluster.enabled {
@@ -195,6 +198,12 @@ impl Limits {
             _bytes: self.requests.take(bytes.min(most)).await,
             _oversize: oversize,
         }
+    }
+
+    /// Takes `bytes` more for an admitted request whose body has expanded. It does not wait, since
+    /// requests that hold memory would wait for each other.
+    pub(crate) fn try_admit_more(&self, bytes: usize) -> Option<Lease> {
+        self.requests.try_take(bytes.min(self.shares.requests / 2))
     }
 
     /// Bytes of replies that clients have not read yet.

@@ -6,7 +6,6 @@ pub(super) mod consume;
 mod copied;
 mod distance;
 pub(super) mod group;
-mod headers;
 mod list;
 pub(super) mod login;
 mod members;

@@ -82,11 +82,11 @@ fn each_ignored_field_is_named_once() {
         assert!(output.status.success(), "{said}");
         Vec::from_iter(said.lines().map(str::to_owned))
     };
-    let keyed = "{\"key\":\"k\",\"payload\":\"a\"}\n".repeat(3);
-    let timed = "{\"key\":[1e999],\"timestamp\":5,\"\\u001b\":1,\"payload\":\"b\"}\n".repeat(3);
+    let keyed = "{\"tag\":\"k\",\"payload\":\"a\"}\n".repeat(3);
+    let timed = "{\"tag\":[1e999],\"timestamp\":5,\"\\u001b\":1,\"payload\":\"b\"}\n".repeat(3);
     let said = warnings(&[keyed, timed].concat());
     assert_eq!(said.len(), 2, "{said:?}");
-    assert!(said[0].contains("field \"key\", first seen in line 1"));
+    assert!(said[0].contains("field \"tag\", first seen in line 1"));
     assert!(said[1].contains(r#"fields "timestamp", "\u{1b}", first seen in line 4"#));
 
     let own = site.run("consume s t --json");

@@ -1,6 +1,6 @@
 //! Authorizes what an administrator, a user with the permission `manage_users`, does on behalf of
-//! another user: list or delete that user's access tokens ("tokens" below), set the password, or
-//! end all of the user's access.
+//! another user: create, list or delete that user's access tokens ("tokens" below), set the
+//! password, or end all of the user's access.
 //!
 //! The client protocols have no such requests. The HTTP listener sends the ordinary ones, with the
 //! other user's identifier appended to the body, or an `UpdateUser` with the status [`END_ACCESS`].
@@ -10,7 +10,9 @@
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
-use biplane_wire::request::{ChangePassword, DeletePersonalAccessToken, UpdateUser, command_of};
+use biplane_wire::request::{
+    ChangePassword, CreatePersonalAccessToken, DeletePersonalAccessToken, UpdateUser, command_of,
+};
 use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operation};
 
 use super::request::{Protocol, RequestInfo};
@@ -27,6 +29,9 @@ pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Iden
     // The ordinary body is skipped. The strings name the field in a decoding error.
     match command_of(&info.header)? {
         ClientCode::GetPersonalAccessTokens => {}
+        ClientCode::CreatePersonalAccessToken => {
+            CreatePersonalAccessToken::read(&mut cursor, "token").ok()?;
+        }
         ClientCode::DeletePersonalAccessToken => {
             DeletePersonalAccessToken::read(&mut cursor, "token").ok()?;
         }

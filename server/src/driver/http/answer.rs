@@ -180,6 +180,14 @@ pub(crate) fn error_id(body: &[u8]) -> Option<u64> {
     value.get("id")?.as_u64()
 }
 
+/// What an error says, whether it is JSON or text.
+pub(super) fn error_reason(answer: &Answer) -> String {
+    match serde_json::from_slice::<ErrorBody>(&answer.body) {
+        Ok(error) => error.reason,
+        Err(_) => String::from_utf8_lossy(&answer.body).into_owned(),
+    }
+}
+
 /// The table of section 3.2.
 const fn status_of(number: u32) -> u16 {
     match number {

@@ -327,11 +327,20 @@ impl Web {
 
     /// The nodes that lead the partitions that a request may be for, if all are known.
     pub(super) async fn primaries(&self, call: &Call) -> Option<BTreeSet<ReplicaId>> {
+        self.primaries_of(call, call.partition.get().copied()).await
+    }
+
+    /// The same for all partitions of the request's topic, or for `only` one.
+    pub(super) async fn primaries_of(
+        &self,
+        call: &Call,
+        only: Option<u32>,
+    ) -> Option<BTreeSet<ReplicaId>> {
         let target = call.topic().ok()?;
         let event = |answer| Question::Primaries {
             stream: owned(target.stream),
             topic: owned(target.topic),
-            only: call.partition.get().copied(),
+            only,
             answer,
         };
         self.question(READ_LIMIT, event).await?

@@ -24,7 +24,7 @@ pub(super) fn right_for(endpoint: Endpoint) -> Option<&'static str> {
         | E::BackupSurvey
         | E::BackupBatches
         | E::BackupCompletion => "manage_servers, manage_users and manage_streams",
-        E::Send => "send_messages",
+        E::Send | E::Ingest | E::IngestBatches => "send_messages",
         E::StoreOffset | E::DeleteOffset => "poll_messages",
         E::SeekGroup => "manage_topic",
         _ => return None,
@@ -42,7 +42,9 @@ impl Web {
     ) {
         // The actions have the names of the client protocol, where that has one.
         let (action, names) = match endpoint {
-            Endpoint::Send => ("send_messages".to_owned(), 2),
+            Endpoint::Send | Endpoint::Ingest | Endpoint::IngestBatches => {
+                ("send_messages".to_owned(), 2)
+            }
             Endpoint::StoreOffset => ("store_consumer_offset".to_owned(), 2),
             Endpoint::DeleteOffset => ("delete_consumer_offset".to_owned(), 2),
             Endpoint::SeekGroup => ("seek_group".to_owned(), 3),

@@ -1,6 +1,9 @@
 //! Bearer tokens: a JSON Web Token of a node with our key or of a trusted issuer, or the raw text
 //! of a personal access token (chapter 08 section 2.2).
 
+use std::borrow::Cow;
+
+use base64ct::{Base64, Encoding as _};
 use biplane_wire::ErrorCode;
 
 use super::Web;
@@ -26,7 +29,12 @@ impl Web {
     ) -> Result<Caller, Answer> {
         let missing = || Answer::error(ErrorCode::AccessTokenMissing);
         let header = head.authorization.as_deref().ok_or_else(missing)?;
-        let token = header.strip_prefix("Bearer ").ok_or_else(missing)?;
+        let token = match header.strip_prefix("Bearer ") {
+            Some(token) => Some(Cow::Borrowed(token)),
+            None if endpoint.is_plain() => basic_password(header).map(Cow::Owned),
+            None => None,
+        };
+        let token = &*token.ok_or_else(missing)?;
         let caller = self.caller_of(token, endpoint).await;
         if caller.as_ref().is_err_and(|refusal| refusal.status == 401) {
             self.audit_login(head, self.shown(token)).await;
@@ -96,6 +104,16 @@ impl Web {
             expires: Some(token.expires),
         })
     }
+}
+
+/// The password of Basic credentials, which must be a token: a node hashes too few real passwords
+/// a second to check one for each request.
+fn basic_password(header: &str) -> Option<String> {
+    let (scheme, encoded) = header.split_once(' ')?;
+    let pair = Base64::decode_vec(encoded.trim()).ok()?;
+    let password = pair.splitn(2, |byte| *byte == b':').nth(1)?;
+    let password = String::from_utf8(password.to_vec()).ok();
+    password.filter(|_| scheme.eq_ignore_ascii_case("basic"))
 }
 
 fn bearer(owner: &Identified, issuer_expiry: Option<u64>) -> Bearer {

@@ -31,6 +31,10 @@ pub(crate) struct Head {
     pub(crate) authorization: Option<String>,
     /// `Content-Type`, when it is text.
     pub(crate) content_type: Option<String>,
+    /// The codings of `Content-Encoding` that change the body, in lower case.
+    pub(crate) content_encoding: Option<String>,
+    /// The value of the header that the query's `key_header` names.
+    pub(crate) key: Option<Vec<u8>>,
     /// `Content-Length`.
     pub(crate) content_length: Option<u64>,
     /// `Origin`.
@@ -282,6 +286,8 @@ pub(crate) mod tests {
             query: query.to_owned(),
             authorization: None,
             content_type: None,
+            content_encoding: None,
+            key: None,
             content_length: None,
             origin: None,
             traceparent: None,

@@ -58,7 +58,7 @@ fn is_retryable(answer: &Answer) -> bool {
 
 /// Gives a forwarded request up when its node has lost the lead and stays silent. The request may
 /// have committed, so it is not repeated. `leads` yields `None` while the primary is not known.
-async fn unless_deposed<F: Future<Output = Option<bool>>>(
+pub(super) async fn unless_deposed<F: Future<Output = Option<bool>>>(
     outcome: impl Future<Output = PeerOutcome>,
     leads: impl Fn() -> F,
 ) -> PeerOutcome {

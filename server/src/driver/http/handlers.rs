@@ -74,7 +74,7 @@ impl Web {
             | E::StatusTopics
             | E::StatusConsumers => bulk::leave_loop().await,
             // A send leaves after the check of its rights, and a poll ignores its body.
-            E::Send | E::DeferredPoll => {}
+            E::Send | E::Ingest | E::IngestBatches | E::DeferredPoll => {}
             _ => bulk::leave_loop_for(call.body.len()).await,
         }
         self.refuse_ambiguous_deletion(endpoint, call).await?;
@@ -113,7 +113,7 @@ impl Web {
             E::ChangePassword => self.change_password(call, caller).await,
             E::UpdatePermissions => self.update_permissions(call, caller).await,
             E::Tokens => self.tokens(call, caller).await,
-            E::CreateToken => self.create_token(call, caller).await,
+            E::CreateToken | E::CreateUserToken => self.create_token(call, caller).await,
             E::DeleteToken => self.delete_token(call, caller).await,
             E::UserTokens => self.user_tokens(call, caller).await,
             E::DeleteUserToken => self.delete_user_token(call, caller).await,
@@ -143,6 +143,8 @@ impl Web {
             E::DeferredPoll => self.poll_deferred(call, caller).await,
             E::MetadataChanges => Err(Answer::error(ErrorCode::FeatureUnavailable)),
             E::Send => self.send(call, caller).await,
+            E::Ingest => self.ingest(call, caller).await,
+            E::IngestBatches => self.ingest_batches(call, caller).await,
             E::GetOffset => self.get_offset(call, caller).await,
             E::StoreOffset => self.store_offset(call, caller).await,
             E::DeleteOffset => self.delete_offset(call, caller).await,

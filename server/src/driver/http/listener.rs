@@ -6,7 +6,7 @@ mod streams;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, FutureExt as _};
@@ -21,7 +21,7 @@ use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
 use super::peer::SIGNED_CLIENT;
 use super::route::{self, Endpoint, Found, Route};
-use super::{Web, WebSetup, cors, trace, ui};
+use super::{Web, WebSetup, cors, statuses, trace, ui};
 use crate::core::cluster_identity;
 use crate::driver::connection::{Accepted, next_admitted};
 use crate::driver::limits::{
@@ -39,7 +39,7 @@ const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 /// Largest head of a request.
 pub(crate) const HEAD_MAX: usize = 32 * 1024;
 /// A body is in memory several times while it is served: as JSON, as a batch and as a frame.
-const BODY_COPIES: usize = 4;
+pub(super) const BODY_COPIES: usize = 4;
 /// How long a body may wait for memory.
 const MEMORY_LIMIT: Duration = Duration::from_secs(10);
 /// Bytes of an answer that the library may copy ahead of the socket.
@@ -221,6 +221,7 @@ async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T>
     web.requests.fetch_add(1, Ordering::Relaxed);
     let span = trace::start(&mut head, conn.method().as_str(), web.metrics_path());
     let (Ok(answer) | Err(answer)) = on.answer(&head, &mut conn).await;
+    let answer = web.with_status_of_route(&head, answer);
     trace::end(span, &answer);
     let answer = web.with_view(answer);
     write(
@@ -254,7 +255,6 @@ impl Connection {
             Answer::transport(503, "server_busy", "Too many requests are in progress")
         };
         let protect = || self.client.protect().ok_or_else(too_busy);
-        let limit = web.config.max_request_size.as_usize();
         if let Some(caller) = &admitted.caller {
             let endpoint = admitted.route.endpoint;
             let place = web.in_progress.take(endpoint, caller);
@@ -265,7 +265,7 @@ impl Connection {
                 return Err(too_busy());
             }
             let checked_at = Instant::now();
-            let (body, _memory) = self.body(head, limit, conn).await?;
+            let (body, _memory) = self.body(head, admitted.route, conn).await?;
             if checked_at.elapsed() > TOKEN_CHECK_AGE_MAX {
                 web.authenticate(head, endpoint).await?;
             }
@@ -277,9 +277,7 @@ impl Connection {
                 _ => Ok(served.await),
             };
         }
-        let (body, _) = self
-            .body(head, limit.min(ANONYMOUS_REQUEST_MAX), conn)
-            .await?;
+        let (body, _) = self.body(head, admitted.route, conn).await?;
         let served = web.finish(admitted, head.clone(), body);
         // Health checks are answered whatever else is in progress.
         if head.method == Method::Get {
@@ -303,24 +301,21 @@ impl Connection {
         }
     }
 
-    /// Reads a body of at most `limit` bytes, once the budget has memory for it.
+    /// Reads a body within its route's limit, once the budget has memory for it.
     async fn body<T: Transport>(
         &self,
         head: &Head,
-        limit: usize,
+        route: Route,
         conn: &mut Conn<T>,
     ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer> {
         let limits = &self.web.limits;
+        let BodyLimit {
+            bytes: limit,
+            name,
+            refusals,
+        } = self.web.body_limit(route);
         let too_large = || {
-            let (counter, name) = if limit == ANONYMOUS_REQUEST_MAX {
-                (
-                    &limits.counts.anonymous_request_size,
-                    "anonymous_request_size",
-                )
-            } else {
-                (&limits.counts.http_body_size, "http.max_request_size")
-            };
-            count(counter);
+            count(refusals);
             let reason = format!("The body is larger than the limit of {limit} bytes ({name})");
             Answer::transport(413, "payload_too_large", &reason).closing()
         };
@@ -350,13 +345,14 @@ impl Connection {
             );
         }
         let _receiving = memory.is_some().then(|| self.client.receive(size));
+        let is_encoded = head.content_encoding.is_some() && route.endpoint != Endpoint::Ingest;
         match conn
             .request_body()
             .with_max_len(limit as u64)
             .read_bytes()
             .await
         {
-            Ok(body) if !body.is_empty() && is_encoded(conn) => {
+            Ok(body) if !body.is_empty() && is_encoded => {
                 let text = "`Content-Encoding` is not supported: send the body uncompressed";
                 Err(Answer::text(415, text).with("accept-encoding", "identity"))
             }
@@ -378,20 +374,26 @@ impl Connection {
     }
 }
 
-/// Whether the request has a `Content-Encoding` such as gzip, none of which the node decodes. Some
-/// clients put their character set there by mistake, and send plain JSON.
-fn is_encoded<T: Transport>(conn: &Conn<T>) -> bool {
-    const PLAIN: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
+/// The codings of a request, such as gzip. Some clients put their character set there by mistake,
+/// and send plain JSON.
+fn content_encoding<T: Transport>(conn: &Conn<T>) -> Option<String> {
+    const PLAIN: [&str; 4] = ["", "identity", "utf-8", "utf8"];
     let values = conn
         .request_headers()
-        .get_values(KnownHeaderName::ContentEncoding);
-    let lines = values.into_iter().flatten().map(AsRef::<[u8]>::as_ref);
-    let mut codings = lines.flat_map(|line| line.split(|byte| *byte == b','));
-    codings.any(|coding| {
-        !PLAIN
-            .iter()
-            .any(|it| coding.trim_ascii().eq_ignore_ascii_case(it))
-    })
+        .get_values(KnownHeaderName::ContentEncoding)?;
+    let lines = values.iter().map(AsRef::<[u8]>::as_ref);
+    let codings = lines.flat_map(|line| line.split(|byte| *byte == b','));
+    let codings = codings.map(|it| String::from_utf8_lossy(it.trim_ascii()).to_ascii_lowercase());
+    let codings = Vec::from_iter(codings.filter(|it| !PLAIN.contains(&it.as_str())));
+    (!codings.is_empty()).then(|| codings.join(","))
+}
+
+/// The most bytes of a body, and what limits them.
+#[derive(Clone, Copy)]
+struct BodyLimit<'a> {
+    bytes: usize,
+    name: &'static str,
+    refusals: &'a AtomicU64,
 }
 
 fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
@@ -401,7 +403,16 @@ fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {
         Method::Head => (Method::Get, without_auto_commit(conn.querystring())),
         method => (method, conn.querystring().to_owned()),
     };
+    let key = form_urlencoded::parse(query.as_bytes())
+        .find(|(name, _)| name == "key_header")
+        .and_then(|(_, header)| {
+            headers
+                .get(&*header)
+                .map(|it| AsRef::<[u8]>::as_ref(it).to_vec())
+        });
     Head {
+        content_encoding: content_encoding(conn),
+        key,
         method,
         path: conn.path().to_owned(),
         query,
@@ -442,6 +453,51 @@ impl Web {
     fn metrics_path(&self) -> Option<&str> {
         let metrics = &self.config.metrics;
         metrics.enabled.then_some(metrics.endpoint.as_str())
+    }
+
+    fn body_limit(&self, route: Route) -> BodyLimit<'_> {
+        let counts = &self.limits.counts;
+        let usual = self.config.max_request_size.as_usize();
+        let (bytes, name, refusals) = match route.endpoint {
+            Endpoint::Ingest => (
+                self.limits.http_ingest_max,
+                "http.max_ingest_size",
+                &counts.http_ingest_size,
+            ),
+            Endpoint::IngestBatches => {
+                // The rest is for the 12 bytes before each batch, which has at least 256.
+                let bytes = self.message_size_max as usize;
+                (
+                    bytes + bytes / 16,
+                    "message_bus.max_message_size",
+                    &counts.http_ingest_size,
+                )
+            }
+            _ if route.is_public && usual >= ANONYMOUS_REQUEST_MAX => (
+                ANONYMOUS_REQUEST_MAX,
+                "anonymous_request_size",
+                &counts.anonymous_request_size,
+            ),
+            _ => (usual, "http.max_request_size", &counts.http_body_size),
+        };
+        BodyLimit {
+            bytes,
+            name,
+            refusals,
+        }
+    }
+
+    /// Applies the statuses for plain clients to every failure of their routes, however early.
+    fn with_status_of_route(&self, head: &Head, answer: Answer) -> Answer {
+        if answer.status < 300 {
+            return answer;
+        }
+        match route::find(head.method, &head.path, self.metrics_path()) {
+            Found::Route(route, _) if route.endpoint.is_plain() => {
+                statuses::for_plain_clients(answer)
+            }
+            _ => answer,
+        }
     }
 
     /// Finds the route and authenticates the caller, before the body is read.

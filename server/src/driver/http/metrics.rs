@@ -99,7 +99,15 @@ fn seconds(micros: u64) -> String {
     format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000)
 }
 
-/// The whole page. `requests` is what the HTTP listener has counted.
+/// The family that the ingest route counts.
+pub(crate) fn ingest_text(without_key: u64) -> String {
+    let mut page = Page::default();
+    let help = "Ingested messages for which a key was asked, and none found";
+    page.single("biplane_ingest_without_key_total", help, without_key);
+    page.0
+}
+
+/// The other families. `requests` is what the HTTP listener has counted.
 pub(crate) fn text(report: &NodeReport, usage: &Usage, requests: u64) -> String {
     let mut page = Page::default();
     page.single("http_requests_total", "HTTP requests seen", requests);

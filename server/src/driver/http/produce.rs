@@ -184,7 +184,7 @@ pub(crate) fn batch(messages: &[MessageBody]) -> Result<Vec<u8>, Answer> {
         .map_err(|_| Answer::error(ErrorCode::InvalidMessageTimestampDelta))
 }
 
-fn random_id() -> Result<u128, Answer> {
+pub(super) fn random_id() -> Result<u128, Answer> {
     let mut random = [0; 16];
     getrandom::fill(&mut random).map_err(|_| Answer::no_answer())?;
     Ok(u128::from_le_bytes(random).max(1))

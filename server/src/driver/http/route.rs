@@ -66,6 +66,7 @@ pub(crate) enum Endpoint {
     CreateToken,
     DeleteToken,
     UserTokens,
+    CreateUserToken,
     DeleteUserToken,
     ResetPassword,
     EndAccess,
@@ -93,6 +94,8 @@ pub(crate) enum Endpoint {
     DeferredPoll,
     MetadataChanges,
     Send,
+    Ingest,
+    IngestBatches,
     GetOffset,
     StoreOffset,
     DeleteOffset,
@@ -100,6 +103,12 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
+    /// Whether the endpoint is for programs without an SDK. It then takes Basic credentials, and
+    /// has the statuses of [`super::statuses`].
+    pub(crate) fn is_plain(self) -> bool {
+        matches!(self, Self::Ingest | Self::IngestBatches)
+    }
+
     /// Whether the endpoint describes the node itself, which operators need most when its metadata
     /// is old.
     pub(crate) fn is_diagnostic(self) -> bool {
@@ -173,6 +182,8 @@ const GROUP: &str = "/streams/*/topics/*/consumer-groups/*";
 const GROUP_OFFSETS: &str = "/streams/*/topics/*/consumer-groups/*/offsets";
 const MESSAGES: &str = "/streams/*/topics/*/messages";
 const DEFERRED: &str = "/streams/*/topics/*/messages/deferred";
+const INGEST: &str = "/streams/*/topics/*/ingest";
+const INGEST_BATCHES: &str = "/streams/*/topics/*/ingest/batches";
 const OFFSETS: &str = "/streams/*/topics/*/consumer-offsets";
 
 /// All routes; the first that fits counts.
@@ -236,6 +247,12 @@ const ROUTES: &[Route] = &[
         E::DeleteUserToken,
         Primary,
     ),
+    route(
+        Post,
+        "/users/*/personal-access-tokens",
+        E::CreateUserToken,
+        Primary,
+    ),
     public(Post, "/personal-access-tokens/login", E::TokenLogin),
     route(Get, "/personal-access-tokens", E::Tokens, Primary),
     route(Post, "/personal-access-tokens", E::CreateToken, Primary),
@@ -270,6 +287,8 @@ const ROUTES: &[Route] = &[
     route(Post, DEFERRED, E::DeferredPoll, Partition),
     route(Get, "/metadata/changes", E::MetadataChanges, Local),
     route(Post, MESSAGES, E::Send, Partition),
+    route(Post, INGEST, E::Ingest, Partition),
+    route(Post, INGEST_BATCHES, E::IngestBatches, Partition),
     route(Get, OFFSETS, E::GetOffset, Local),
     route(Put, OFFSETS, E::StoreOffset, Partition),
     route(

@@ -91,6 +91,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
             .used(http.busy())
             .counted(&counts.http_requests),
         Row::new("http_head_size", HEAD_MAX).counted(&counts.http_head_size),
+        Row::new("http_ingest_size", limits.http_ingest_max).counted(&counts.http_ingest_size),
         Row::new("http_body_size", limits.http_body_max).counted(&counts.http_body_size),
         Row::new("log_queue", observe::QUEUE_BYTES_MAX).reached(observe::dropped_lines()),
         Row::new("log_files", logs.bytes_max.map(|max| max as usize))

@@ -29,6 +29,7 @@ use self::sender::{Lines, Sender};
 use self::stop::{CHECK_PERIOD, STOPPED, Stop};
 use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::{Common, topic, values};
+use crate::driver::messages::keys::KeyField;
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
 use crate::tools::names::Intent;
 use crate::tools::{deadline, terminal, words};
@@ -56,10 +57,13 @@ pub(in crate::tools) struct ProduceArgs {
     /// Send all to the partition of this key, as the official clients would
     #[arg(long, group = "spread", value_parser = values::name)]
     key: Option<String>,
-    /// The key of a line is its text before this. Messages store no key, so the line is sent whole
+    /// The key of a line is its text before this. The line is sent whole
     #[arg(long, value_name = "TEXT", group = "spread", value_parser = values::name)]
     #[arg(conflicts_with = "raw")]
     key_separator: Option<String>,
+    /// The key of a JSON message is the string or number at this JSON pointer, such as /customer
+    #[arg(long, value_name = "POINTER", group = "spread")]
+    key_field: Option<KeyField>,
     /// A header of every message; repeat it for more
     #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = values::pair)]
     header: Vec<(String, String)>,
@@ -75,7 +79,7 @@ pub(in crate::tools) struct ProduceArgs {
     /// Send the whole input as one message, unchanged, even if it is compressed
     #[arg(long)]
     raw: bool,
-    /// Read what `consume --json` wrote, and keep ids, headers, origin timestamps and partitions.
+    /// Read what `consume --json` wrote, and keep ids, keys, headers, origin timestamps and partitions.
     /// In a topic with fewer partitions, as one from `--create`, a partition number is taken modulo
     /// their count
     #[arg(long, conflicts_with_all = ["raw", "header"])]
@@ -128,7 +132,10 @@ impl ProduceArgs {
             (Some(id), ..) => Spread::One(id),
             (_, Some(key), _) => Spread::Key(key.clone().into_bytes()),
             (.., Some(separator)) => Spread::ByKey(separator.clone().into_bytes()),
-            _ => Spread::RoundRobin,
+            _ => self
+                .key_field
+                .clone()
+                .map_or(Spread::RoundRobin, Spread::ByField),
         })
     }
 

@@ -20,12 +20,14 @@ const TOO_MANY_TOKENS: &str = "you have as many tokens as a user may have \
     `biplane token delete NAME` frees one; both take --address and --username without a login. \
     Each `biplane login` leaves a token named login-..., until it expires or `biplane logout` \
     deletes it. A script can use one token for all its runs, in BIPLANE_TOKEN";
+const OTHERS_TOKENS: &str =
+    "another user's tokens take manage_users, and those of root are root's alone";
 const OUTLIVES_LOGIN: &str = "a new token cannot outlast the token with which this command logs \
     in. Choose a shorter --expiry, or pass --username and --password";
 
 #[derive(Subcommand)]
 pub(in crate::tools) enum TokenCommand {
-    /// Print a new token. For one with fewer rights, see `biplane user create --with-token`
+    /// Print a new token of yours, or with --user one that has the rights of another user
     Create(CreateArgs),
     /// List your tokens, or those of another user
     List(OwnerArgs),
@@ -42,7 +44,7 @@ pub(in crate::tools) struct CreateArgs {
     #[arg(long, value_name = "TIME", default_value = "forever", value_parser = values::duration)]
     expiry: u64,
     #[command(flatten)]
-    common: Common,
+    owner: OwnerArgs,
 }
 
 #[derive(Args)]
@@ -118,11 +120,10 @@ impl Owner {
     }
 
     fn tokens(&self, cluster: &Cluster) -> Outcome<Value> {
-        let rule = "another user's tokens take manage_users, and those of root are root's alone";
         cluster
             .read(&self.path())
             .map_err(|error| match &self.user {
-                Some(user) => explain_managed(error, user, rule),
+                Some(user) => explain_managed(error, user, OTHERS_TOKENS),
                 None => error,
             })
     }
@@ -142,29 +143,46 @@ fn is_listed(cluster: &Cluster, tokens: &str, name: &str) -> Outcome<bool> {
 
 /// `expiry` is in microseconds.
 pub(super) fn create(cluster: &Cluster, name: &str, expiry: u64) -> Outcome<String> {
+    create_for(cluster, &Owner { user: None }, name, expiry)
+}
+
+fn create_for(cluster: &Cluster, owner: &Owner, name: &str, expiry: u64) -> Outcome<String> {
+    let tokens = &owner.path();
     let body = json!({ "name": name, "expiry": expiry });
-    let attempt = || Ok(word(&cluster.ask("POST", TOKENS, &body)?["token"]));
-    let existed = is_listed(cluster, TOKENS, name).ok();
+    let attempt = || Ok(word(&cluster.ask("POST", tokens, &body)?["token"]));
+    let existed = is_listed(cluster, tokens, name).ok();
     // Only the lost answer had the secret, so a token from that request is deleted, and the
     // request is sent again. A token that may be older than this command stays.
     let discard = |error: &Error| {
         let is_lost = matches!(error, Error::Uncertain(_));
-        if existed == Some(true) || !is_listed(cluster, TOKENS, name)? {
+        if existed == Some(true) || !is_listed(cluster, tokens, name)? {
             return Ok(None);
         }
         if existed.is_none() || !is_lost {
             return Err("the token may be of this command, or of another".into());
         }
         // The deletion is sent once, so that no late copy of it can delete the next token.
-        let target = format!("{TOKENS}/{}", segment(name));
+        let target = format!("{tokens}/{}", segment(name));
         if cluster.ask("DELETE", &target, &Value::Null).is_err()
-            && is_listed(cluster, TOKENS, name)?
+            && is_listed(cluster, tokens, name)?
         {
             return Err("the token could not be deleted".into());
         }
         Ok(None)
     };
-    match cluster.settle(attempt, |_| false, discard) {
+    let created = cluster.settle(attempt, |_| false, discard);
+    if let Some(user) = &owner.user {
+        return created.map_err(|error| match error.code() {
+            Some(ErrorCode::PersonalAccessTokenAlreadyExists) => {
+                format!("that user has a token {name:?} already; delete it, or take another name")
+                    .into()
+            }
+            Some(ErrorCode::InvalidPersonalAccessTokenExpiry) => error,
+            _ if error.has_status(405) => "--user needs a newer server; upgrade all nodes".into(),
+            _ => explain_managed(error, user, OTHERS_TOKENS),
+        });
+    }
+    match created {
         Err(error) if error.code() == Some(ErrorCode::PersonalAccessTokenAlreadyExists) => Err(
             format!("you have a token {name:?} already; delete it, or take another name").into(),
         ),
@@ -223,13 +241,16 @@ pub(in crate::tools) fn run(command: TokenCommand) -> Outcome<()> {
         TokenCommand::Create(CreateArgs {
             name,
             expiry,
-            common,
+            owner,
         }) => {
+            let common = &owner.common;
             let cluster = common.connect()?;
-            let token = match create(&cluster, &name, expiry) {
+            let owner = owner.resolve(&cluster, Intent::Use)?;
+            let token = match create_for(&cluster, &owner, &name, expiry) {
                 Err(error) if error.code() == Some(ErrorCode::InvalidPersonalAccessTokenExpiry) => {
-                    create(
-                        &log_in_with_password(&cluster, &common, error)?,
+                    create_for(
+                        &log_in_with_password(&cluster, common, error)?,
+                        &owner,
                         &name,
                         expiry,
                     )?

@@ -162,6 +162,12 @@ pub(super) const KEYS: &[Key] = &[
         "largest body, at most 256 MiB",
     ),
     key(
+        "http.max_ingest_size",
+        Size,
+        "\"16 MiB\"",
+        "largest body of the ingest route, before and after expansion; at most 256 MiB",
+    ),
+    key(
         "http.web_ui",
         Flag,
         "false",

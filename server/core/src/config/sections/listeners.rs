@@ -96,6 +96,8 @@ pub struct Http {
     pub address: String,
     /// Largest request body.
     pub max_request_size: ConfigSize,
+    /// Largest body of the ingest route, before and after expansion.
+    pub max_ingest_size: ConfigSize,
     /// Serve the folder `web_ui_path` at `/ui`.
     pub web_ui: bool,
     /// Folder with the built web UI.

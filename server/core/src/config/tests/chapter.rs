@@ -8,12 +8,13 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 24] = [
+const OWN_KEYS: [&str; 25] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
     "cluster.front.ports.quic",
     "cluster.replica_bind_ip",
+    "http.max_ingest_size",
     "http.web_ui_path",
     "http.tls.ca_file",
     "http.jwt.jwks_refresh_interval",

@@ -77,6 +77,7 @@ pub(super) fn quic(config: &Config, rules: &mut Rules<'_>) {
 pub(super) fn http(config: &Config, rules: &mut Rules<'_>) {
     let http = &config.http;
     rules.bytes("http.max_request_size", 0, 256 * MIB);
+    rules.bytes("http.max_ingest_size", 1, 256 * MIB);
     rules.check(
         http.metrics.endpoint.starts_with('/'),
         "http.metrics.endpoint",

@@ -183,10 +183,13 @@ impl Web {
             usage.withhold_lags();
         }
         let requests = self.requests.load(std::sync::atomic::Ordering::Relaxed);
+        let without_key = self
+            .ingested_without_key
+            .load(std::sync::atomic::Ordering::Relaxed);
         Ok(Answer::of(
             200,
             crate::driver::http::answer::TEXT,
-            metrics::text(&report, &usage, requests),
+            metrics::text(&report, &usage, requests) + &metrics::ingest_text(without_key),
         ))
     }
 

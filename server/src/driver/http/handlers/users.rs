@@ -268,7 +268,13 @@ impl Web {
             body.options
                 .explain(OptionScope::User, Purpose::Creation, refusal)
         };
-        let payload = self.write(call, caller, &request).await.map_err(explain)?;
+        let (kind, body) = if call.parameters.is_empty() {
+            self.encode(&request)?
+        } else {
+            self.for_user(call, &request)?
+        };
+        let payload = self.write_body(call, caller, kind, body).await;
+        let payload = payload.map_err(explain)?;
         let user: UserDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&UserJson::from(user)))
     }
@@ -399,6 +405,7 @@ impl Web {
         Ok(Answer::json(&json!({ "unknown_logins": count.await? })))
     }
 
+    /// Creates a token of the user whom the path names, or else of the caller.
     pub(super) async fn create_token(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
         let body: CreateTokenBody = call.json()?;
         if !TOKEN_NAME_BYTES.contains(&body.name.len()) {

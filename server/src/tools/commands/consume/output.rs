@@ -6,12 +6,12 @@ use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use biplane_wire::MessageFrame;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::backlog::Backlog;
 use super::read_progress::ReadProgress;
 use super::rendering::Rendering;
+pub(super) use crate::driver::messages::Delivery;
 use crate::tools::connect::Outcome;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
@@ -21,16 +21,6 @@ pub(super) enum Format {
     Lines,
     Raw,
     Json,
-}
-
-pub(super) struct Delivery<'a> {
-    pub(super) partition: u32,
-    pub(super) offset: u64,
-    /// When the cluster stored it, in microseconds since the epoch.
-    pub(super) timestamp: u64,
-    /// When the producer created it, by the producer's clock.
-    pub(super) origin_timestamp: u64,
-    pub(super) frame: MessageFrame<'a>,
 }
 
 #[derive(PartialEq)]

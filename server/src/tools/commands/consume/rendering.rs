@@ -4,30 +4,14 @@
 use std::io::{self, Write};
 
 use base64ct::{Base64, Encoding as _};
-use serde::Serialize;
-use serde_json::Value;
 
 use super::output::{Delivery, Format};
-use crate::tools::commands::headers;
+use crate::driver::messages::Head;
 use crate::tools::terminal;
 
 /// The payload bytes that are rendered at once. A multiple of three, so that base64 pads only the
 /// last piece.
 const PIECE_BYTES: usize = 48 << 10;
-
-/// The fields of a JSON line that precede the payload.
-#[derive(Serialize)]
-struct Head {
-    partition: u32,
-    offset: u64,
-    timestamp: u64,
-    origin_timestamp: u64,
-    /// As text, because most readers of JSON round numbers of this size.
-    id: String,
-    headers: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    headers_base64: Option<String>,
-}
 
 #[derive(Clone, Copy)]
 enum Encoding {
@@ -110,17 +94,7 @@ impl<'a> Rendering<'a> {
             Encoding::JsonBase64 => "payload_base64",
             Encoding::Raw | Encoding::Line | Encoding::Terminal => return Ok(()),
         };
-        let message = &self.message;
-        let (headers, headers_base64) = headers::to_json(message.frame.user_headers);
-        let mut object = terminal::json(&Head {
-            partition: message.partition,
-            offset: message.offset,
-            timestamp: message.timestamp,
-            origin_timestamp: message.origin_timestamp,
-            id: message.frame.header.id().to_string(),
-            headers,
-            headers_base64,
-        });
+        let mut object = terminal::json(&Head::of(&self.message));
         // The last piece closes the object.
         object.pop();
         write!(out, "{object},\"{key}\":\"")

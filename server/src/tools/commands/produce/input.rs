@@ -1,6 +1,7 @@
 //! From the bytes of the input to batches: where a line ends, which partition it goes to, and when
 //! a batch is full.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
-use biplane_wire::{BatchBuilder, Partitioning};
+use biplane_wire::{BatchBuilder, Partitioning, USER_HEADERS_SIZE_MAX};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::compression::{self, HEAD_BYTES};
@@ -20,6 +21,7 @@ use super::ignored_fields::IgnoredFields;
 use super::outage::Pause;
 use super::record::Record;
 use super::stop::{CHECK_PERIOD, STOPPED, Stop};
+use crate::driver::messages::keys::{self, KEY_BYTES_MAX, KeyField};
 use crate::driver::os::clock;
 use crate::tools::connect::{Outcome, random};
 use crate::tools::files::At as _;
@@ -30,7 +32,6 @@ const READ_BYTES: usize = 256 << 10;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// The frame of a message, and what encryption at rest may add to it.
 const MESSAGE_OVERHEAD: usize = 128;
-const KEY_BYTES_MAX: usize = 255;
 /// A batch stores origin timestamps as 32-bit distances in microseconds, which span 71 minutes.
 const ORIGIN_SPAN_MAX: u64 = u32::MAX as u64;
 
@@ -170,6 +171,8 @@ pub(super) enum Spread {
     Key(Vec<u8>),
     /// The partition of each line's key, which is the text before this separator.
     ByKey(Vec<u8>),
+    /// The partition of each message's key, which is this field of its JSON.
+    ByField(KeyField),
 }
 
 impl Spread {
@@ -179,7 +182,7 @@ impl Spread {
         match self {
             Self::RoundRobin => gone.checked_rem(partitions),
             Self::Key(key) => Some(partition_of(key, partitions)),
-            Self::One(_) | Self::ByKey(_) => None,
+            Self::One(_) | Self::ByKey(_) | Self::ByField(_) => None,
         }
     }
 }
@@ -447,6 +450,16 @@ impl Batcher {
         let record = record.as_ref();
         let payload = record.map_or(payload, |record| &record.payload);
         let headers = record.map_or(&self.headers, |record| &record.headers);
+        let key = self.key(payload, record, line)?;
+        let headers = &*key
+            .as_deref()
+            .map_or(headers.into(), |key| keys::put(headers, key));
+        if headers.len() > USER_HEADERS_SIZE_MAX {
+            let most = USER_HEADERS_SIZE_MAX;
+            return Err(
+                format!("line {line} has over {most} bytes of headers with its key").into(),
+            );
+        }
         if let Some(record) = record {
             self.check_size(payload.len() + headers.len(), line)?;
             open.ignored_fields.warn(&record.ignored, line);
@@ -463,9 +476,8 @@ impl Batcher {
                 open.began = (Instant::now(), clock::wall_micros());
                 open.partitions = self.partitions.load(Ordering::Relaxed).max(1);
             }
-            let turn = record.and_then(|record| record.partition);
-            let turn = turn.unwrap_or(open.turn);
-            let partition = self.partition(payload, line, turn, open.partitions)?;
+            let partition =
+                self.partition(key.as_deref(), record.and_then(|it| it.partition), open);
             let origin = record.and_then(|record| record.origin_timestamp);
             let origin = origin.unwrap_or(open.began.1);
             let batch = open.batches.entry(partition).or_default();
@@ -489,18 +501,41 @@ impl Batcher {
         }
     }
 
-    fn partition(&self, payload: &[u8], line: u64, turn: u32, partitions: u32) -> Outcome<u32> {
-        match &self.spread {
-            Spread::One(partition) => Ok(*partition),
-            Spread::Key(key) => Ok(partition_of(key, partitions)),
-            Spread::RoundRobin => Ok(turn % partitions),
+    /// The key that the options give a message, or else its own.
+    fn key<'a>(
+        &'a self,
+        payload: &'a [u8],
+        record: Option<&'a Record>,
+        line: u64,
+    ) -> Outcome<Option<Cow<'a, [u8]>>> {
+        Ok(match &self.spread {
+            Spread::One(_) | Spread::RoundRobin => {
+                let own = record.and_then(|it| it.key.as_deref().or_else(|| keys::of(&it.headers)));
+                own.map(Cow::Borrowed)
+            }
+            Spread::Key(key) => Some(key.into()),
             Spread::ByKey(separator) => {
                 let mut starts = payload.windows(separator.len()).take(KEY_BYTES_MAX + 1);
                 match starts.position(|window| window == separator) {
-                    Some(length @ 1..) => Ok(partition_of(&payload[..length], partitions)),
-                    _ => Err(missing_key(payload, line, separator).into()),
+                    Some(length @ 1..) => Some(payload[..length].into()),
+                    _ => return Err(missing_key(payload, line, separator).into()),
                 }
             }
+            Spread::ByField(field) => Some(field.find(payload).ok_or_else(|| {
+                format!(
+                    "line {line} has no string or number of 1 to {KEY_BYTES_MAX} bytes at --key-field"
+                )
+            })?),
+        })
+    }
+
+    /// `named` is the partition that the line itself names.
+    fn partition(&self, key: Option<&[u8]>, named: Option<u32>, open: &Open<'_>) -> u32 {
+        match (&self.spread, named, key) {
+            (Spread::One(partition), ..) => *partition,
+            (Spread::RoundRobin, Some(partition), _) => partition % open.partitions,
+            (.., Some(key)) => partition_of(key, open.partitions),
+            (.., None) => open.turn % open.partitions,
         }
     }
 }

@@ -7,7 +7,8 @@ use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 
-use crate::tools::commands::headers::{self, decoded};
+use crate::driver::messages::headers::{self, decoded};
+use crate::driver::messages::keys::{self, KeyField};
 
 /// The fields that the cluster assigns. They are expected in the output of `consume`, which has
 /// both, and so need no warning there.
@@ -20,6 +21,7 @@ struct Line {
     partition: Option<Number>,
     id: Option<String>,
     origin_timestamp: Option<Number>,
+    key: Option<Value>,
     headers: Option<Value>,
     headers_base64: Option<String>,
     payload: Option<String>,
@@ -49,6 +51,7 @@ impl<'de> Visitor<'de> for Line {
                 "partition" => read_once(&mut self.partition, &name, fields)?,
                 "id" => read_once(&mut self.id, &name, fields)?,
                 "origin_timestamp" => read_once(&mut self.origin_timestamp, &name, fields)?,
+                "key" => read_once(&mut self.key, &name, fields)?,
                 "headers" => read_once(&mut self.headers, &name, fields)?,
                 "headers_base64" => read_once(&mut self.headers_base64, &name, fields)?,
                 "payload" => read_once(&mut self.payload, &name, fields)?,
@@ -83,6 +86,7 @@ pub(super) struct Record {
     pub(super) partition: Option<u32>,
     pub(super) id: Option<u128>,
     pub(super) origin_timestamp: Option<u64>,
+    pub(super) key: Option<Vec<u8>>,
     pub(super) headers: Vec<u8>,
     pub(super) payload: Vec<u8>,
     /// The names of the line's fields that the message does not keep.
@@ -117,6 +121,7 @@ impl Record {
         }
         let id = line.id.map(|text| text.parse()).transpose();
         Ok(Self {
+            key: line.key.map(|key| key_bytes(&key, text)).transpose()?,
             partition: integer(line.partition, "partition", text)?,
             id: id.map_err(|_| "its id is no number")?,
             origin_timestamp: integer(line.origin_timestamp, "origin_timestamp", text)?,
@@ -125,6 +130,16 @@ impl Record {
             ignored: line.ignored,
         })
     }
+}
+
+/// A number keeps the digits that `line` has.
+fn key_bytes(key: &Value, line: &[u8]) -> Result<Vec<u8>, String> {
+    let bytes = match key["base64"].as_str() {
+        Some(text) => decoded(text).ok(),
+        None => "/key".parse::<KeyField>()?.find(line).map(Into::into),
+    };
+    let usable = bytes.filter(|key| keys::is_usable(key));
+    usable.ok_or("its key is no string or number of 1 to 255 bytes".into())
 }
 
 /// Reads the field `name` of `line`. A tool that keeps numbers as doubles may write 2 as 2.0.

@@ -13,7 +13,7 @@ const I64: TlvKind = TlvKind(7);
 const F64: TlvKind = TlvKind(15);
 
 /// The readable form, and the block in base64 unless that form alone gives it back.
-pub(super) fn to_json(bytes: &[u8]) -> (Value, Option<String>) {
+pub(crate) fn to_json(bytes: &[u8]) -> (Value, Option<String>) {
     let Ok(block) = TlvBlock::parse(bytes) else {
         // The producer may have encrypted them.
         return (Base64::encode_string(bytes).into(), None);
@@ -27,7 +27,7 @@ pub(super) fn to_json(bytes: &[u8]) -> (Value, Option<String>) {
 }
 
 /// The reverse of [`to_json`].
-pub(super) fn from_json(readable: &Value, original: Option<&str>) -> Result<Vec<u8>, String> {
+pub(crate) fn from_json(readable: &Value, original: Option<&str>) -> Result<Vec<u8>, String> {
     let wanted = match readable {
         Value::Null => return Ok(Vec::new()),
         Value::String(encrypted) => return decoded(encrypted),
@@ -57,7 +57,7 @@ pub(super) fn from_json(readable: &Value, original: Option<&str>) -> Result<Vec<
     Ok(block.into_bytes())
 }
 
-pub(super) fn decoded(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn decoded(text: &str) -> Result<Vec<u8>, String> {
     Base64::decode_vec(text).map_err(|error| error.to_string())
 }
 
