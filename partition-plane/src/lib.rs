@@ -299,7 +299,7 @@ pub use format::checkpoint::CHECKPOINTS_FILE;
 pub use format::consumer_offsets::ConsumerKey;
 pub use format::payload_api::send_request;
 pub use format::poll::Strategy;
-pub use format::poll_reply::{BodyPart, PollReply, concat_parts};
+pub use format::poll_reply::{BodyPart, PollOrigin, PollReply, concat_parts};
 pub use format::{
     batch, cipher, consumer_offsets, gap, offset_request, poll, restore_jump, segments, status,
 };

@@ -73,7 +73,20 @@ pub enum Call {
         /// The member.
         client: ClientId,
     },
+    /// A request that the HTTP listener makes for a worker or a seek. Its client's id has the bit
+    /// [`HTTP_CLIENT`]. The answer is [`Answer::Polled`].
+    Http {
+        /// The partition that it writes to, if any.
+        group: GroupId,
+        /// The header, with the client, its session and the request's number.
+        header: Box<biplane_wire::RequestHeader>,
+        /// Body.
+        body: Vec<u8>,
+    },
 }
+
+/// The bit of a client id by which [`Call::Register`] opens a session of the HTTP listener.
+pub const HTTP_CLIENT: u128 = 1 << 100;
 
 impl Call {
     /// The group that it is for.
@@ -81,7 +94,7 @@ impl Call {
         match self {
             Self::Request { group, .. } | Self::Poll { group, .. } => Some(*group),
             Self::Register { .. } | Self::Logout { .. } => Some(GroupId::METADATA),
-            Self::Directory | Self::Sync { .. } => None,
+            Self::Directory | Self::Sync { .. } | Self::Http { .. } => None,
         }
     }
 }

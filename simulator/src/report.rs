@@ -168,6 +168,9 @@ pub(crate) fn describe_call(call: &Call) -> String {
             show_group(*group),
             client.0
         ),
+        Call::Http { header, .. } => {
+            format!("Http {:?} {}", header.operation(), header.request().0)
+        }
         Call::Directory => "Directory".to_owned(),
         Call::Poll { group, query, .. } => format!("Poll {} {query:?}", show_group(*group)),
         Call::Sync { group, client } => format!("Sync {group:?} client {:x}", client.0),

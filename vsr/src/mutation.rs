@@ -230,6 +230,24 @@ pub enum Bug {
     EpochRetiredBeforeSync,
     /// Shared commits: a start applies the newest writes of the redo files first.
     CommitsReplayedInReverse,
+    /// Workers: any receipt for a partition counts as that of its lease.
+    ReceiptIgnoresSecret,
+    /// Workers: another user may use a receipt.
+    ReceiptIgnoresUser,
+    /// Workers: a receipt outlives a purge of its partition.
+    ReceiptIgnoresIncarnation,
+    /// Workers: a lease outlives a seek.
+    SeekKeepsLease,
+    /// Workers: an acknowledgement may name an offset beyond its batch.
+    AckPassesBatch,
+    /// Workers: a partition with a live lease is served again.
+    LeaseIsShared,
+    /// Partitions: an acknowledgement is stored in a later view than that of its poll.
+    AckIgnoresView,
+    /// Partitions: an acknowledgement is stored although the offset was rewound since its poll.
+    AckIgnoresStart,
+    /// Partitions: an acknowledgement does not wait for the stores in flight.
+    AckOvertakesStore,
 }
 
 thread_local! {

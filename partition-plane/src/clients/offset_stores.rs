@@ -1,12 +1,15 @@
 //! Decides whether a *store*, a request to set a consumer offset, produces an op.
 //!
 //! The host chooses a [`StoreMode`]: `Overwrite` always stores, `Raise` never lowers the offset,
-//! `Confirm` only checks that it is already that high, and `Discard` ignores the request. The
-//! comparison happens here because only the primary knows the stores in flight.
+//! `Confirm` only checks that it is already that high, and `Discard` ignores the request.
+//! `Acknowledge` raises it unless it may have been rewound since a poll. The comparison happens
+//! here because only the primary knows the stores in flight.
 
-use biplane_wire::{FrameBuffer, RoutedRequestHeader};
+use biplane_vsr::mutated;
+use biplane_wire::{FrameBuffer, RoutedRequestHeader, View};
 
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::format::poll_reply::PollOrigin;
 use crate::format::status;
 use crate::log::admission;
 use crate::node::requests::preconditions::StoreMode;
@@ -40,6 +43,34 @@ pub(crate) fn decide(
     }
 }
 
+/// Checks the origin of an acknowledgement in the primary's `view`. `is_deleting` says whether a
+/// deletion of any offset is in flight, which `offsets` does not track.
+#[cold]
+pub(crate) fn check_origin(
+    request: &FrameBuffer,
+    origin: PollOrigin,
+    (view, is_deleting): (View, bool),
+    offsets: &ConsumerOffsets,
+) -> Result<(), WriteDecision> {
+    let operation = request.header::<RoutedRequestHeader>().operation();
+    let Some(key) = admission::stored_key(operation, request.body()) else {
+        return Ok(());
+    };
+    // A rewind to the start is stored under the group's other key.
+    let mut keys = key.mutually_exclusive_key().into_iter().chain([key]);
+    let is_changing = is_deleting || keys.any(|it| offsets.max_offset_after_pending(it).is_some());
+    let now = PollOrigin::new(view, offsets.committed(key));
+    if now.view != origin.view && !mutated!(AckIgnoresView) {
+        Err(WriteDecision::Refuse(status::NOT_OWNED))
+    } else if is_changing && !mutated!(AckOvertakesStore) {
+        Err(WriteDecision::Wait)
+    } else if now.start < origin.start && !mutated!(AckIgnoresStart) {
+        Err(WriteDecision::Refuse(status::NOT_OWNED))
+    } else {
+        Ok(())
+    }
+}
+
 fn compare(
     key: ConsumerKey,
     offset: u64,
@@ -55,7 +86,7 @@ fn compare(
         StoreMode::Raise if ceiling == Some(offset) => WriteDecision::Write,
         _ if Some(offset) <= offsets.committed(key) => WriteDecision::Skip(key),
         _ if Some(offset) <= ceiling => WriteDecision::Wait,
-        StoreMode::Raise => WriteDecision::Write,
+        StoreMode::Raise | StoreMode::Acknowledge(_) => WriteDecision::Write,
         // Only the consumer group's member that owns the partition may advance the offset.
         StoreMode::Confirm => WriteDecision::Refuse(status::NOT_OWNED),
     }

@@ -17,6 +17,7 @@ use crate::format::cipher::Cipher;
 use crate::format::gap;
 use crate::format::index_search::IndexSearch;
 use crate::format::poll::{ReadSource, Selection, Start, Taken};
+use crate::format::poll_reply::PollOrigin;
 use crate::format::segments::{INDEX_STRIDE, IndexEntry, Location, Segment};
 use crate::log::partition::Partition;
 use crate::log::state::LogState;
@@ -50,6 +51,7 @@ pub(super) struct PollJob {
     /// The consumer offset at which the poll started, if the poll must be refused when that
     /// changes.
     pub(super) expected_consumer_offset: Option<Option<u64>>,
+    pub(super) origin: PollOrigin,
     /// Whether the next message exists but cannot be read.
     pub(super) is_blocked: bool,
     /// Whether the job may read from disk. Otherwise it is answered from memory or not at all.
@@ -114,6 +116,7 @@ impl PollJob {
                     .poll_ticks_max
                     .min(terms.poll_ticks.unwrap_or(u64::MAX)),
             expected_consumer_offset: None,
+            origin: PollOrigin::default(),
             is_blocked: false,
             may_read: true,
             bookmark: None,

@@ -14,7 +14,7 @@ use super::possible_duplicate::PossibleDuplicate;
 use super::requests::reject;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::poll::{Start, Strategy};
-use crate::format::poll_reply::PollReply;
+use crate::format::poll_reply::{PollOrigin, PollReply};
 use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
@@ -109,6 +109,7 @@ impl Polls {
         }
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX;
+        job.origin = PollOrigin::new(part.replica.view(), stored);
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
         // A poll that only the primary may answer remembers the consumer offset at which it starts,
         // for `unless_stale`.
@@ -239,7 +240,9 @@ impl Polls {
         commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
     ) {
         let PollJob { token, query, .. } = polled.0;
+        let origin = polled.0.origin;
         let mut reply = self.finish(polled, key, cx);
+        reply.origin = origin;
         if let Some(last) = reply.last_offset {
             if query.auto_commit
                 && let Err(status) = commit((query.key, last), cx)

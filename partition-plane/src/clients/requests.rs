@@ -100,6 +100,11 @@ impl Clients {
         self.admitted_counts[WriteKind::Sends as usize] > 0
     }
 
+    pub(crate) fn is_deleting_offset(&self) -> bool {
+        let mut operations = self.admitted.iter().map(|it| it.header.operation());
+        operations.any(|operation| operation == Operation::DeleteConsumerOffset)
+    }
+
     /// Counts the admitted writes of each [`WriteKind`] from scratch, to check `admitted_counts`.
     pub(crate) fn count_admitted(&self) -> [usize; 2] {
         let mut counts = [0; 2];

@@ -11,7 +11,7 @@ use biplane_journal::ReadBytes;
 use biplane_wire::{Batch, Verify};
 
 use crate::format::batch;
-use crate::format::poll_reply::{BodyPart, PollReply};
+use crate::format::poll_reply::{BodyPart, PollOrigin, PollReply};
 use crate::format::segments::BatchMeta;
 
 /// Size of the prefix of a poll body: partition id, current offset (that of the partition's last
@@ -284,6 +284,7 @@ impl Selection {
             body_len,
             count: self.count,
             last_offset,
+            origin: PollOrigin::default(),
         }
     }
 }
@@ -302,6 +303,7 @@ impl PollReply {
             body_len: 0,
             count: 0,
             last_offset: None,
+            origin: PollOrigin::default(),
         }
     }
 }

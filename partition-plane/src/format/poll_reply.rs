@@ -51,4 +51,23 @@ pub struct PollReply {
     pub count: u32,
     /// The offset of the last of them.
     pub last_offset: Option<u64>,
+    /// The state in which the poll began, if it has found messages.
+    pub origin: PollOrigin,
+}
+
+/// The state in which a poll began, for [`StoreMode::Acknowledge`](crate::StoreMode::Acknowledge).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PollOrigin {
+    /// The replica's view.
+    pub view: biplane_wire::View,
+    /// The offset after the consumer's stored one, or 0 if it had none.
+    pub start: u64,
+}
+
+impl PollOrigin {
+    pub(crate) fn new(view: biplane_wire::View, stored: Option<u64>) -> Self {
+        let start = stored.map_or(0, |stored| stored.saturating_add(1));
+        Self { view, start }
+    }
 }

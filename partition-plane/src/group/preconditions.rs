@@ -22,6 +22,8 @@ pub struct Prospect {
     /// The offset after the last message. Because of retention and gaps, there may be no message
     /// between `start` and this.
     pub end: u64,
+    /// The replica's view, if it is the primary.
+    pub led_view: Option<View>,
 }
 
 impl Group {
@@ -127,6 +129,12 @@ impl Group {
             Strategy::Next if !self.knows_offset(query.key) => return Err(NOT_ACCEPTED),
             Strategy::Next => after(self.part.state.offsets.visible(query.key)),
         };
-        Ok(Prospect { start, end })
+        let replica = &self.part.replica;
+        let led_view = replica.is_primary().then(|| replica.view());
+        Ok(Prospect {
+            start,
+            end,
+            led_view,
+        })
     }
 }

@@ -12,7 +12,7 @@ use crate::clients::write_queues::{QueuedWrite, WriteKind};
 use crate::format::status::NOT_ACCEPTED;
 use crate::node::context::Context;
 use crate::node::disk::write_backlog::DiskPace;
-use crate::node::requests::preconditions::Terms;
+use crate::node::requests::preconditions::{StoreMode, Terms};
 use crate::storage::retention::rule;
 
 /// Counts of the client writes that one group has yet to answer. Tests check their limits with it.
@@ -133,7 +133,14 @@ impl Group {
         {
             return decision;
         }
-        offset_stores::decide(&write.request, write.terms.store, &self.part.state.offsets)
+        let offsets = &self.part.state.offsets;
+        if let StoreMode::Acknowledge(origin) = write.terms.store
+            && let now = (self.part.replica.view(), self.clients.is_deleting_offset())
+            && let Err(decision) = offset_stores::check_origin(&write.request, origin, now, offsets)
+        {
+            return decision;
+        }
+        offset_stores::decide(&write.request, write.terms.store, offsets)
     }
 
     /// Whether load is the only reason that a write cannot be admitted, and it may still wait.

@@ -25,6 +25,7 @@
 //! | `Sends` | the round robin of sends that leave the choice of partition to the server |
 //! | `WaitingReads` | reads that wait for messages, with their timers and memory |
 //! | `ConsumerGroups` | each consumer's node and messages in flight; partitions being reassigned |
+//! | `Workers` | the HTTP workers that wait for a batch; their leases are in `ConsumerGroups` |
 //! | `FreezeRefusals` | the refusals that a freeze delays |
 //! | `SessionEviction` | the evictions from a full client table |
 //! | `RouteViews` | a number added to the views that clients are told, so that they never fall |
@@ -48,6 +49,7 @@ mod expiring_tokens;
 mod frozen;
 mod groups;
 mod in_flight;
+mod leases;
 mod login;
 mod members;
 mod metadata_reads;
@@ -59,6 +61,7 @@ mod pending;
 mod polls;
 mod purges;
 mod read_state;
+mod receipts;
 mod reply;
 mod request;
 mod resolve;
@@ -78,6 +81,8 @@ mod unlocated_members;
 mod v12_logins;
 mod v12_records;
 mod waiting_reads;
+pub mod work_requests;
+mod workers;
 
 pub use self::credentials::user_of;
 pub use self::members::MemberRow;

@@ -11,13 +11,13 @@ const FOLDERS: &[(&str, &[&str])] = &[
             // Data and conversions, which know no `Step`.
             "admission attempts claims delivery assignment_history in_flight unlocated_members",
             "route_views send_order request early_sends v12_logins token_uses on_behalf",
-            "pending session expiring_tokens options v12_records codec reply",
+            "pending session expiring_tokens options v12_records codec reply work_requests leases",
             "step",
             // Handlers.
             "audit_events credentials resolve system members session_eviction frozen groups sends",
             "token_lifetime",
             "polls offsets purges metadata_reads metadata_writes read_state waiting_reads",
-            "session_links login revoked_sessions",
+            "session_links login revoked_sessions receipts workers",
             "traffic dispatch",
         ],
     ),

@@ -12,7 +12,7 @@ use biplane_wire::{
     Header as _, Message, Operation, ProtocolVersion, ReplyHeader, RequestHeader, decode_client,
 };
 
-use crate::machine::{Answer, Call, Effect, Reader};
+use crate::machine::{Answer, Call, Effect, HTTP_CLIENT, Reader};
 use crate::requests;
 use crate::v12::result_of;
 use crate::v12::status::{NOT_ACCEPTED, NOT_COMMITTED, STALE_CLIENT, UNAUTHENTICATED};
@@ -32,6 +32,7 @@ enum Kind {
     Write,
     Poll(GroupId),
     Sync,
+    Http,
 }
 
 /// All connections to one node.
@@ -73,13 +74,30 @@ impl Connections {
             header.set_code(code.as_u32());
             header
         };
+        // The user whose token the HTTP listener has checked.
+        let mut listened = None;
         let (id, header, body, kind) = match call {
             Call::Register { client, user_id } => {
                 let user = metadata.state().users().by_id().get(&user_id);
                 let name = user.map_or("nobody", |user| &user.username);
                 let body = requests::login(ProtocolVersion::CURRENT, &[], name);
                 let header = requests::header(Operation::Register, client, 0, 0);
-                (self.open(), header, body, Kind::Login(client, user_id))
+                let transport = match client.0 & !u128::from(u64::MAX) {
+                    HTTP_CLIENT => TransportKind::Http,
+                    _ => TransportKind::Tcp,
+                };
+                listened = user
+                    .filter(|_| transport == TransportKind::Http)
+                    .map(|user| Account {
+                        id: user_id,
+                        created_at: user.created_at,
+                    });
+                (
+                    self.open(transport),
+                    header,
+                    body,
+                    Kind::Login(client, user_id),
+                )
             }
             Call::Logout {
                 client,
@@ -136,6 +154,12 @@ impl Connections {
                 let header = read(ClientCode::SyncConsumerGroup, client, token);
                 (self.of(client, None), header, body, Kind::Sync)
             }
+            Call::Http { header, body, .. } => (
+                self.of(header.client(), Some(header.session())),
+                *header,
+                body,
+                Kind::Http,
+            ),
             Call::Directory => unreachable!("the directory is read from the node's state"),
         };
         let number = header.request().0;
@@ -144,11 +168,14 @@ impl Connections {
             number,
             kind,
         });
-        match kind {
-            Kind::Login(client, 0) if self.has_http && id.is_multiple_of(2) => {
+        if matches!(kind, Kind::Login(_, 0)) && self.has_http && id.is_multiple_of(2) {
+            listened = Some(Account::ROOT);
+        }
+        match (kind, listened) {
+            (Kind::Login(client, _), Some(account)) => {
                 let caller = ClientInput::Caller(([127, 0, 0, 1], 2).into(), Default::default());
                 self.inputs.push(Input::Client(id, caller));
-                let input = ClientInput::LogInAs(Account::ROOT, client);
+                let input = ClientInput::LogInAs(account, client);
                 self.inputs.push(Input::Client(id, input));
             }
             _ => self.request(id, header, &body),
@@ -173,13 +200,13 @@ impl Connections {
     fn of(&mut self, client: ClientId, session: Option<u64>) -> ConnectionId {
         match self.logins.get(&client) {
             Some(&(epoch, id)) if session.is_none_or(|session| session == epoch) => id,
-            _ => self.open(),
+            _ => self.open(TransportKind::Tcp),
         }
     }
 
-    fn open(&mut self) -> ConnectionId {
+    fn open(&mut self, transport: TransportKind) -> ConnectionId {
         self.last += 1;
-        let opened = ClientInput::Opened(([127, 0, 0, 1], 1).into(), TransportKind::Tcp);
+        let opened = ClientInput::Opened(([127, 0, 0, 1], 1).into(), transport);
         self.inputs.push(Input::Client(self.last, opened));
         self.last
     }
@@ -249,10 +276,10 @@ impl Connections {
 fn answer_of(kind: Kind, reply: &ReplyHeader, body: Vec<u8>) -> Answer {
     let (code, payload) = result_of(reply, &body);
     match (kind, code) {
-        (Kind::Poll(_) | Kind::Sync, UNAUTHENTICATED | STALE_CLIENT) => {
+        (Kind::Poll(_) | Kind::Sync | Kind::Http, UNAUTHENTICATED | STALE_CLIENT) => {
             Answer::Evicted(EvictionReason::NoSession)
         }
-        (Kind::Poll(_), status) => Answer::Polled { status, body },
+        (Kind::Poll(_) | Kind::Http, status) => Answer::Polled { status, body },
         (_, NOT_COMMITTED | NOT_ACCEPTED) => Answer::Transient {
             maybe: code == NOT_COMMITTED,
             code,

@@ -97,6 +97,11 @@ impl World {
                 self.oracles.fencing.sends(client, number, session);
             }
         }
+        if let Call::Http { group, header, .. } = call {
+            self.oracles
+                .exactly_once
+                .sends(*group, header.client(), header.request());
+        }
         let token = self.next_token;
         let call = call.clone();
         let facts = None;

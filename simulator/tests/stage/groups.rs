@@ -61,7 +61,7 @@ impl Member {
         self.write(stage, operation, body.encode());
     }
 
-    fn poll(&self, stage: &mut Stage) -> Option<u64> {
+    pub(super) fn poll(&self, stage: &mut Stage) -> Option<u64> {
         let query = PollCall {
             consumer: self.group,
             as_group: true,

@@ -16,6 +16,7 @@ mod space;
 mod strict_retention;
 mod tail;
 mod whole_topics;
+mod workers;
 
 use std::collections::BTreeMap;
 

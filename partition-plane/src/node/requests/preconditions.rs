@@ -4,6 +4,8 @@
 //! here how long a request may wait, what must be true for it to run, and how large its reply may
 //! be.
 
+use crate::format::poll_reply::PollOrigin;
+
 /// The preconditions and limits of one request, for
 /// [`PartitionPlane::serve`](crate::PartitionPlane::serve). The name is unrelated to Raft's terms.
 /// The default sets none.
@@ -65,4 +67,8 @@ pub enum StoreMode {
     Confirm,
     /// The store succeeds without an op.
     Discard,
+    /// The store acknowledges messages of the poll with this origin. It waits for the offset's
+    /// writes in flight, and then works like `Raise`. It fails with `NOT_OWNED` (5009) if the view
+    /// has changed or the offset lies before the poll's start, since it might then undo a rewind.
+    Acknowledge(PollOrigin),
 }

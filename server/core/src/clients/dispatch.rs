@@ -31,9 +31,11 @@ use super::session_eviction::SessionEviction;
 use super::step::{Refusal, Served, Step, require_metadata};
 use super::traffic::count_traffic;
 use super::waiting_reads::WaitingReads;
+use super::work_requests::{self, Acknowledgement};
+use super::workers::{self, Workers};
 use super::{
-    audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, resolve,
-    revoked_sessions, session_links,
+    audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, receipts,
+    resolve, revoked_sessions, session_links,
 };
 use crate::cluster_identity::KEYWORD;
 use crate::invariants::Leak;
@@ -51,6 +53,7 @@ pub(crate) struct Clients {
     logins: Logins,
     sends: Sends,
     reads: WaitingReads,
+    workers: Workers,
     frozen: FreezeRefusals,
     counts: ClientCounts,
     pub(crate) groups: ConsumerGroups,
@@ -62,6 +65,7 @@ impl Clients {
     pub(crate) fn new(waiting_bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
             reads: WaitingReads::new(waiting_bytes_max, reply_bytes_max),
+            workers: Workers::new(waiting_bytes_max / 4),
             ..Self::default()
         }
     }
@@ -122,7 +126,10 @@ impl Clients {
             }
             ClientInput::Caller(address, bearer) => step.sessions.set_caller(id, address, bearer),
             ClientInput::Resume => step.sessions.resume(id),
-            ClientInput::Closed => session_links::on_closed(step, &mut self.reads, id),
+            ClientInput::Closed => {
+                session_links::on_closed(step, &mut self.reads, id);
+                self.workers.on_closed(step, id);
+            }
         }
     }
 
@@ -136,6 +143,7 @@ impl Clients {
         revoked_sessions::on_tick(step, &mut self.reads);
         self.eviction.evict_for_refused_logins(step);
         self.reads.on_tick(step, &mut self.groups);
+        self.workers.on_tick(step, &mut self.groups.leases);
         self.frozen.send_delayed(step);
     }
 
@@ -292,6 +300,14 @@ impl Clients {
             (_, Some(_)) if step.admission().is_frozen() => self.frozen.refuse(step, info),
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
+            (StoreConsumerOffset, Some(bound))
+                if info.protocol == Protocol::Http
+                    && Acknowledgement::decode(request.frame.body()).is_some() =>
+            {
+                let frame = request.frame.clone();
+                receipts::acknowledge(step, &mut self.groups.leases, request, bound)
+                    .map_err(|refusal| audit_events::refused(step, &info, &frame, refusal))?;
+            }
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
                 offsets::write_offset(step, &mut self.groups, &request, bound).map_err(
                     |refusal| audit_events::refused(step, &info, &request.frame, refusal),
@@ -352,6 +368,9 @@ impl Clients {
                 }
                 code::POLL_DEFERRED | code::FETCH => {
                     self.reads.begin(step, groups, &request, bound)
+                }
+                work_requests::CODE if info.protocol == Protocol::Http => {
+                    self.workers.serve(step, &mut groups.leases, request, bound)
                 }
                 _ => INVALID_COMMAND,
             };
@@ -484,6 +503,11 @@ impl Clients {
             )
             | Shard::OutOfMemory(token)
             | Shard::Answer(token, _) => token,
+            Shard::Watched(report) if workers::is_own_watch(report.token) => {
+                return self
+                    .workers
+                    .on_watched(step, &mut self.groups.leases, report);
+            }
             Shard::Watched(report) => return self.reads.on_watched(step, report),
             _ => return,
         };
@@ -513,11 +537,25 @@ impl Clients {
                 }
                 Partition::Reply {
                     message, status, ..
-                } => step.pass_on(&info, message, status == 0),
+                } => {
+                    step.pass_on(&info, message, status == 0);
+                    if info.header.operation() == Operation::StoreConsumerOffset {
+                        self.workers
+                            .on_stored(step, &mut self.groups.leases, group, token, status);
+                    }
+                }
+                Partition::PollReply { reply, .. } if self.workers.is_polling(token) => {
+                    self.workers
+                        .on_polled(step, &mut self.groups.leases, token, Some(reply));
+                }
                 Partition::PollReply { reply, .. } => polls::on_polled(step, &info, group, reply),
                 Partition::OffsetReply { reply, .. } => offsets::on_offset(step, &info, &reply),
                 _ => {}
             },
+            (Some(Wait::Partition(..)), _) if self.workers.is_polling(token) => {
+                self.workers
+                    .on_polled(step, &mut self.groups.leases, token, None);
+            }
             (Some(Wait::Partition(info, _)), _) => {
                 step.refuse(&info, ErrorCode::TransientNotAccepted);
             }
@@ -549,12 +587,13 @@ impl Clients {
     /// Drains the connections: the node answers the requests that it has read, and refuses others.
     pub(crate) fn begin_drain(&mut self, step: &mut Step<'_>) {
         step.sessions.begin_drain();
-        self.reads.refuse_all(step);
+        self.end_all_waiting_reads(step);
         self.frozen.send_delayed(step);
     }
 
     pub(crate) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
         self.reads.refuse_all(step);
+        self.workers.refuse_all(step);
     }
 
     pub(crate) fn check_invariants(
@@ -567,6 +606,8 @@ impl Clients {
         self.logins.check_invariants(pending, now);
         self.sends.check_invariants(metadata);
         self.reads.check_invariants(sessions, pending, now);
+        self.workers
+            .check_invariants(&self.groups.leases, pending, now);
         self.frozen.check_invariants(sessions, now);
         self.groups.check_invariants(pending, metadata);
         self.eviction.check_invariants(metadata.logins_refused());
@@ -575,7 +616,8 @@ impl Clients {
         let kept = self
             .logins
             .kept_requests()
-            .chain(self.reads.kept_requests());
+            .chain(self.reads.kept_requests())
+            .chain(self.workers.kept_requests());
         sessions.check_invariants(kept.chain(self.frozen.kept_requests()), pending);
     }
 
@@ -583,6 +625,7 @@ impl Clients {
     pub(crate) fn find_leak(&self) -> Leak {
         let requests = self.logins.find_leak().or(self.reads.find_leak());
         requests
+            .or(self.workers.find_leak())
             .or(self.frozen.find_leak())
             .or(self.groups.find_leak())
     }

@@ -11,6 +11,7 @@ use biplane_wire::{ClientCode, ErrorCode};
 
 use super::session::{Protocol, RequestInfo, Sessions};
 use super::step::Step;
+use super::work_requests;
 use crate::invariants::{Leak, first_leak};
 use crate::io::Output;
 
@@ -95,6 +96,7 @@ pub(super) fn reads_partition(info: &RequestInfo) -> bool {
     use ClientCode::{GetConsumerOffset, PollMessages, PollMessagesOnPrimary};
     match info.header.code() {
         code::POLL_DEFERRED | code::FETCH => info.protocol != Protocol::V11,
+        work_requests::CODE => info.protocol == Protocol::Http,
         other => matches!(
             ClientCode::from_u32(other),
             Some(PollMessages | PollMessagesOnPrimary | GetConsumerOffset)

@@ -26,6 +26,7 @@ use biplane_wire::{ClientId, Codec as _, GroupId, Op, ReplicaId, v12};
 
 use super::assignment_history::{AssignmentHistory, Connected};
 use super::in_flight::{InFlightMessages, membership_status};
+use super::leases::Leases;
 use super::members::{self, node_of};
 use super::pending::{Pending, Wait};
 use super::resolve::{Ownership, Target};
@@ -60,6 +61,8 @@ pub(crate) struct ConsumerGroups {
     /// The tick of each peer's last metadata frame. An open link alone does not prove that the peer
     /// is alive.
     last_heard: BTreeMap<ReplicaId, u64>,
+    /// The batches that HTTP workers have, in the partitions that this node leads.
+    pub(super) leases: Leases,
 }
 
 impl ConsumerGroups {
@@ -176,11 +179,20 @@ impl ConsumerGroups {
         if is_paused && self.in_flight.has_in_flight(cursor, member) {
             self.assignments.record_reread(cursor, member);
         }
-        (is_paused
-            || self
-                .in_flight
-                .is_in_flight_elsewhere(cursor, member, strategy))
-        .then(|| target.group.unpack().map_or(0, |key| key.partition))
+        (is_paused || self.is_served_to_another(cursor, member, strategy))
+            .then(|| target.group.unpack().map_or(0, |key| key.partition))
+    }
+
+    /// Whether a read must find nothing, because another member or a worker has the next messages.
+    pub(super) fn is_served_to_another(
+        &self,
+        cursor: Cursor,
+        reader: ClientId,
+        strategy: Strategy,
+    ) -> bool {
+        self.in_flight
+            .is_in_flight_elsewhere(cursor, reader, strategy)
+            || strategy == Strategy::Next && self.leases.is_taken(cursor)
     }
 
     /// Forwards a poll to its partition. The messages that it finds are in flight for `member`.
@@ -442,6 +454,6 @@ fn is_recent(step: &Step<'_>, tick: u64) -> bool {
     step.tick - tick < rebalance_ticks(step.policy)
 }
 
-fn rebalance_ticks(policy: &Policy) -> u64 {
+pub(super) fn rebalance_ticks(policy: &Policy) -> u64 {
     policy.rebalance_micros.div_ceil(TICK_MICROS)
 }

@@ -8,6 +8,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, Input, OffsetReply, Recency, StoreMode};
+use biplane_vsr::mutated;
 use biplane_wire::request::GetConsumerOffset;
 use biplane_wire::{
     Codec as _, ConsumerKind, Cursor, DecodeError, ErrorCode, Identifier, Message, Operation, v12,
@@ -130,6 +131,11 @@ pub(super) fn write_offset(
             preconditions.wait_ticks = info.wait_ticks();
             preconditions.store = mode.unwrap_or_default();
         });
+    // The group's next batch begins where this write says, so a worker's receipt must not move it.
+    let is_effective = !matches!(mode, Some(StoreMode::Discard | StoreMode::Confirm));
+    if token.is_some() && member.is_some() && is_effective && !mutated!(SeekKeepsLease) {
+        groups.leases.end(target.cursor());
+    }
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {

@@ -22,7 +22,7 @@ use crate::io::Account;
 /// The interval between checks. A change of a user or a token also causes a check at once.
 const CHECK_TICKS: u64 = ticks_from_secs(1);
 
-fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<EvictionReason> {
+pub(super) fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<EvictionReason> {
     let bound = session.bound?;
     let user = metadata.state().users().by_id().get(&bound.user.id)?;
     match user.status {

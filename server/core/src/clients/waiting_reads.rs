@@ -519,7 +519,6 @@ fn check_target(
 /// between members.
 fn is_hidden(groups: &ConsumerGroups, read: &Read, index: usize, target: resolve::Target) -> bool {
     let strategy = read.targets.all[index].strategy;
-    let in_flight = groups.in_flight();
     target.ownership != Ownership::Full
-        || in_flight.is_in_flight_elsewhere(target.cursor(), read.bound.client, strategy)
+        || groups.is_served_to_another(target.cursor(), read.bound.client, strategy)
 }
