@@ -84,7 +84,7 @@ mod waiting_reads;
 pub mod work_requests;
 mod workers;
 
-pub use self::credentials::user_of;
+pub use self::credentials::{account_of, user_of};
 pub use self::members::MemberRow;
 pub(super) use self::members::members;
 pub use self::request::HTTP_WAIT;

@@ -102,8 +102,8 @@ use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub use self::clients::{
     AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, END_ACCESS, ExpiringToken, HTTP_WAIT, MemberRow,
-    is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target, user_of,
-    work_requests,
+    account_of, is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target,
+    user_of, work_requests,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::{Backlog, DiskFailures};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use biplane_metadata_plane::MetadataPlane;
-use biplane_server_core::{Account, ClientFrame, ClientInput, ConnectionId, Input};
+use biplane_server_core::{Account, ClientFrame, ClientInput, ConnectionId, Input, account_of};
 use biplane_wire::request::AttachConsumerSession;
 use biplane_wire::response::{LoginReply, SyncReply, TransportKind};
 use biplane_wire::{
@@ -88,10 +88,7 @@ impl Connections {
                 };
                 listened = user
                     .filter(|_| transport == TransportKind::Http)
-                    .map(|user| Account {
-                        id: user_id,
-                        created_at: user.created_at,
-                    });
+                    .map(account_of);
                 (
                     self.open(transport),
                     header,

@@ -11,7 +11,9 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::prng::Prng;
 use biplane_vsr::mutation::Bug;
 use biplane_wire::request::CreateUser;
-use biplane_wire::{Codec as _, ErrorCode, Name, Operation, OptionalBlock, Options, Text8};
+use biplane_wire::{
+    Codec as _, ErrorCode, Name, Operation, OptionalPermissions, Options, PermissionsBlock, Text8,
+};
 
 use self::listener::{Batch, Scene};
 use super::beliefs::assert_caught_with;
@@ -123,7 +125,7 @@ fn a_receipt_is_of_no_use_to_another_user() {
             username: Name::new("other").unwrap(),
             password: Text8::new("secret").unwrap(),
             status: 1,
-            permissions: OptionalBlock(Some(&permissions)),
+            permissions: OptionalPermissions(PermissionsBlock::parse(&permissions).ok()),
             options: Options::EMPTY,
         };
         stage.request(Operation::CreateUser, &user.encode());
@@ -292,7 +294,7 @@ fn workers_skip_nothing_under_drawn_faults() {
             match (prng.below(24), recent) {
                 (0, _) => scene.depose(),
                 (1, _) => {
-                    scene.stage.play.crash(node, CrashMode::Mixed);
+                    scene.stage.play.crash(node, CrashMode::Torn);
                     scene.stage.logins.remove(&node);
                     scene.stage.play.start(node);
                     scene.stage.settle();

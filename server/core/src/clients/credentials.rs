@@ -24,7 +24,7 @@ use crate::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped,
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
 const PASSWORD_BYTES: RangeInclusive<usize> = 3..=100;
 
-pub(super) fn account_of(user: &User) -> Account {
+pub fn account_of(user: &User) -> Account {
     match user.id {
         ROOT_USER_ID => Account::ROOT,
         id => Account::new(id, user.created_at),

@@ -2,8 +2,10 @@
 //! version, checksum (`body_seal`), login and freeze (`Admission`). The `Wait` that is stored under
 //! a token then leads the reply of a plane or a job back to its request.
 
+mod invariants;
+
+use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
-use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_partition_plane::Output as Partition;
 use biplane_partition_plane::status::BEFORE_HORIZON;
 use biplane_vsr::constants::ticks_from_millis;
@@ -20,7 +22,7 @@ use super::credentials::{self, user_of};
 use super::frozen::{FreezeRefusals, reads_partition};
 use super::groups::ConsumerGroups;
 use super::login::{self, Logins, ReadIndexWait};
-use super::pending::{Pending, Wait};
+use super::pending::Wait;
 use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
@@ -38,7 +40,6 @@ use super::{
     resolve, revoked_sessions, session_links,
 };
 use crate::cluster_identity::KEYWORD;
-use crate::invariants::Leak;
 use crate::io::{ClientInput, ConnectionId, Input};
 use crate::monitor::ClientCounts;
 use crate::shard::{Answer, Output as Shard};
@@ -594,39 +595,5 @@ impl Clients {
     pub(crate) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
         self.reads.refuse_all(step);
         self.workers.refuse_all(step);
-    }
-
-    pub(crate) fn check_invariants(
-        &self,
-        sessions: &Sessions,
-        pending: &Pending,
-        metadata: &MetadataPlane,
-        now: u64,
-    ) {
-        self.logins.check_invariants(pending, now);
-        self.sends.check_invariants(metadata);
-        self.reads.check_invariants(sessions, pending, now);
-        self.workers
-            .check_invariants(&self.groups.leases, pending, now);
-        self.frozen.check_invariants(sessions, now);
-        self.groups.check_invariants(pending, metadata);
-        self.eviction.check_invariants(metadata.logins_refused());
-        self.route_views
-            .check_invariants(metadata.applied_timestamp());
-        let kept = self
-            .logins
-            .kept_requests()
-            .chain(self.reads.kept_requests())
-            .chain(self.workers.kept_requests());
-        sessions.check_invariants(kept.chain(self.frozen.kept_requests()), pending);
-    }
-
-    /// Names something that is still kept for clients, which is a leak once all are gone.
-    pub(crate) fn find_leak(&self) -> Leak {
-        let requests = self.logins.find_leak().or(self.reads.find_leak());
-        requests
-            .or(self.workers.find_leak())
-            .or(self.frozen.find_leak())
-            .or(self.groups.find_leak())
     }
 }

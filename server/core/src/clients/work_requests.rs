@@ -35,6 +35,8 @@ pub enum Action {
     },
     /// Lets a lease end after this time. Zero gives its batch back.
     Extend { secret: u128, lease: Duration },
+    /// Offers the named partition again, because its primary may have ended a lease.
+    Recheck,
     /// Lists this node's leases. The reply is a [`LeaseList`] as JSON.
     List,
 }

@@ -175,6 +175,18 @@ impl Workers {
             Action::Extend { secret, lease } => {
                 receipts::extend(step, leases, (request, bound), &named, (secret, lease))?;
             }
+            Action::Recheck => {
+                let group = named
+                    .partition
+                    .0
+                    .and_then(|id| GroupId::partition(stream, topic.id, id));
+                if let Some((queue, group)) = self.queues.get_mut(&address).zip(group)
+                    && let Some(partition) = queue.partitions.get_mut(&group)
+                {
+                    partition.rests_until = 0;
+                }
+                step.succeed(&info, &[]);
+            }
             Action::List => {
                 let key = ConsumerKey::Group(address.2);
                 let partitions = partitions_of_topic(stream, topic);
