@@ -10,6 +10,7 @@ mod failover;
 mod fresh;
 mod http_writes;
 mod input;
+mod leases;
 mod members;
 mod moves;
 mod order;

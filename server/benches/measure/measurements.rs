@@ -21,6 +21,7 @@ mod resize;
 mod slow_disk;
 mod small_sends;
 mod volume;
+mod workers;
 
 use clap::Subcommand;
 
@@ -58,6 +59,8 @@ pub(crate) enum Measurement {
     Failover(failover::Failover),
     /// The first send to a new topic
     FirstSend,
+    /// HTTP workers: their delay, their cost while idle, and their rate
+    Workers,
     /// A backup node returns, and fetches what it lacks
     CatchUp(catch_up::CatchUp),
     /// Replication over links with a rate and a delay
@@ -90,6 +93,7 @@ impl Measurement {
             Self::Neighbours(options) => options.run(bench),
             Self::Failover(options) => options.run(bench),
             Self::FirstSend => first_send::run(bench),
+            Self::Workers => workers::run(bench),
             Self::CatchUp(options) => options.run(bench),
             Self::Network(options) => options.run(bench),
             Self::SlowDisk(options) => options.run(bench),

@@ -18,6 +18,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
+use crate::core::work_requests;
 use crate::core::write_preconditions::Preconditions;
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
 use crate::driver::connection::{ClientEvent, HttpReply};
@@ -57,6 +58,7 @@ impl Kind {
     pub(crate) const UPDATE: Self = Self::new(v12::UPDATE_RESOURCE, 0);
     pub(crate) const DEFERRED: Self =
         Self::new(Operation::NonReplicated.as_u8(), v12::code::POLL_DEFERRED);
+    pub(crate) const WORK: Self = Self::new(Operation::NonReplicated.as_u8(), work_requests::CODE);
 
     const fn new(operation: u8, code: u32) -> Self {
         Self {

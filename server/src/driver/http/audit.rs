@@ -25,7 +25,7 @@ pub(super) fn right_for(endpoint: Endpoint) -> Option<&'static str> {
         | E::BackupBatches
         | E::BackupCompletion => "manage_servers, manage_users and manage_streams",
         E::Send | E::Ingest | E::IngestBatches => "send_messages",
-        E::StoreOffset | E::DeleteOffset => "poll_messages",
+        E::StoreOffset | E::DeleteOffset | E::Acknowledge => "poll_messages",
         E::SeekGroup => "manage_topic",
         _ => return None,
     })
@@ -45,7 +45,9 @@ impl Web {
             Endpoint::Send | Endpoint::Ingest | Endpoint::IngestBatches => {
                 ("send_messages".to_owned(), 2)
             }
-            Endpoint::StoreOffset => ("store_consumer_offset".to_owned(), 2),
+            Endpoint::StoreOffset | Endpoint::Acknowledge => {
+                ("store_consumer_offset".to_owned(), 2)
+            }
             Endpoint::DeleteOffset => ("delete_consumer_offset".to_owned(), 2),
             Endpoint::SeekGroup => ("seek_group".to_owned(), 3),
             other => (format!("{other:?}"), 0),

@@ -125,7 +125,13 @@ impl Web {
                     && !call.head.forwarded
                     && asked.as_deref() != Some("none");
                 if elsewhere {
-                    self.to_partition(route, call, caller, answer).await
+                    let answer = self
+                        .to_partition(route.endpoint, call, caller, answer)
+                        .await;
+                    if matches!(route.endpoint, Endpoint::Acknowledge | Endpoint::Extend) {
+                        self.recheck(call, caller).await;
+                    }
+                    answer
                 } else {
                     answer
                 }
@@ -237,14 +243,14 @@ impl Web {
     /// Asks the other nodes, each once; `own` is what this node said. A node that hangs would keep
     /// the request, so the partition's primary comes first, and then the metadata primary, which
     /// normally leads the partitions too.
-    async fn to_partition(
+    pub(super) async fn to_partition(
         &self,
-        route: Route,
+        endpoint: Endpoint,
         call: &Call,
         caller: &Caller,
         mut own: Answer,
     ) -> Answer {
-        let Some(_slot) = self.forwards_in_flight.take(route.endpoint, caller) else {
+        let Some(_slot) = self.forwards_in_flight.take(endpoint, caller) else {
             return own;
         };
         let target = target_of(&call.head);

@@ -10,6 +10,7 @@ mod streams;
 mod system;
 mod topics;
 mod users;
+pub(super) mod workers;
 
 use std::sync::Arc;
 
@@ -145,6 +146,10 @@ impl Web {
             E::Send => self.send(call, caller).await,
             E::Ingest => self.ingest(call, caller).await,
             E::IngestBatches => self.ingest_batches(call, caller).await,
+            E::Fetch => self.fetch(call, caller).await,
+            E::Acknowledge => self.acknowledge(call, caller).await,
+            E::Extend => self.extend_lease(call, caller).await,
+            E::Leases => self.leases(call, caller).await,
             E::GetOffset => self.get_offset(call, caller).await,
             E::StoreOffset => self.store_offset(call, caller).await,
             E::DeleteOffset => self.delete_offset(call, caller).await,

@@ -1,6 +1,7 @@
 //! The HTTP listener. It accepts HTTP/1.1 and HTTP/2 connections, and routes, authenticates and
 //! serves their requests.
 
+mod hang_ups;
 mod streams;
 
 use std::io;
@@ -273,7 +274,8 @@ impl Connection {
             // A poll that waits must neither keep its place nor store an offset for a client that
             // has gone.
             return match endpoint {
-                Endpoint::DeferredPoll => self.unless_hung_up(served).await,
+                Endpoint::DeferredPoll => self.unless_hung_up(served, HANG_UP_PERIOD).await,
+                Endpoint::Fetch => self.fetch(head, served).await,
                 _ => Ok(served.await),
             };
         }
@@ -285,20 +287,7 @@ impl Connection {
         }
         let _busy = protect()?;
         // Giving up the login spares its password hash, unless that has begun.
-        self.unless_hung_up(served).await
-    }
-
-    async fn unless_hung_up(&self, served: impl Future<Output = Answer>) -> Result<Answer, Answer> {
-        let hung_up = async {
-            runtime::sleep(HANG_UP_PERIOD).await;
-            while !self.socket.is_hung_up() {
-                runtime::sleep(HANG_UP_PERIOD).await;
-            }
-        };
-        futures::select_biased! {
-            answer = served.fuse() => Ok(answer),
-            () = hung_up.fuse() => Err(Answer::no_answer().closing()),
-        }
+        self.unless_hung_up(served, HANG_UP_PERIOD).await
     }
 
     /// Reads a body within its route's limit, once the budget has memory for it.

@@ -9,7 +9,7 @@ use super::call::Caller;
 use super::route::Endpoint;
 use crate::core::fair_share::FairShare;
 
-/// A user, and whether the request may last: a poll that waits, or a tunnel.
+/// A user, and whether the request may last: a poll or fetch that waits, or a tunnel.
 type ShareKey = (u32, bool);
 
 #[derive(Clone)]
@@ -23,7 +23,10 @@ impl Places {
     }
 
     pub(super) fn take(&self, endpoint: Endpoint, caller: &Caller) -> Option<Taken> {
-        let may_last = matches!(endpoint, Endpoint::DeferredPoll | Endpoint::Tunnel);
+        let may_last = matches!(
+            endpoint,
+            Endpoint::DeferredPoll | Endpoint::Fetch | Endpoint::Tunnel
+        );
         let share_key = (caller.account.id, may_last);
         let is_taken = self.0.lock().take(share_key, 1);
         is_taken.then(|| Taken(self.clone(), share_key))

@@ -100,6 +100,10 @@ pub(crate) enum Endpoint {
     StoreOffset,
     DeleteOffset,
     SeekGroup,
+    Fetch,
+    Acknowledge,
+    Extend,
+    Leases,
 }
 
 impl Endpoint {
@@ -107,6 +111,10 @@ impl Endpoint {
     /// has the statuses of [`super::statuses`].
     pub(crate) fn is_plain(self) -> bool {
         matches!(self, Self::Ingest | Self::IngestBatches)
+            || matches!(
+                self,
+                Self::Fetch | Self::Acknowledge | Self::Extend | Self::Leases
+            )
     }
 
     /// Whether the endpoint describes the node itself, which operators need most when its metadata
@@ -141,7 +149,7 @@ impl Route {
     pub(crate) fn is_for_applications(self) -> bool {
         use Endpoint::{DeferredPoll, EvictClient, Freeze, GetOffset, Lead, Logout, Poll, Thaw};
         match self.endpoint {
-            Poll | DeferredPoll | GetOffset => true,
+            Poll | DeferredPoll | GetOffset | Endpoint::Fetch | Endpoint::Leases => true,
             Freeze | Thaw | Lead | EvictClient | Logout => false,
             _ => self.served_by != ServedBy::Local && self.method != Method::Get,
         }
@@ -180,6 +188,10 @@ const PARTITIONS: &str = "/streams/*/topics/*/partitions";
 const GROUPS: &str = "/streams/*/topics/*/consumer-groups";
 const GROUP: &str = "/streams/*/topics/*/consumer-groups/*";
 const GROUP_OFFSETS: &str = "/streams/*/topics/*/consumer-groups/*/offsets";
+const FETCH: &str = "/streams/*/topics/*/consumer-groups/*/fetch";
+const ACK: &str = "/streams/*/topics/*/consumer-groups/*/ack";
+const EXTEND: &str = "/streams/*/topics/*/consumer-groups/*/extend";
+const LEASES: &str = "/streams/*/topics/*/consumer-groups/*/leases";
 const MESSAGES: &str = "/streams/*/topics/*/messages";
 const DEFERRED: &str = "/streams/*/topics/*/messages/deferred";
 const INGEST: &str = "/streams/*/topics/*/ingest";
@@ -282,6 +294,10 @@ const ROUTES: &[Route] = &[
     route(Get, GROUP, E::Group, Primary),
     route(Delete, GROUP, E::DeleteGroup, Primary),
     route(Put, GROUP_OFFSETS, E::SeekGroup, Partition),
+    route(Post, FETCH, E::Fetch, Local),
+    route(Post, ACK, E::Acknowledge, Partition),
+    route(Post, EXTEND, E::Extend, Partition),
+    route(Get, LEASES, E::Leases, Local),
     route(Get, MESSAGES, E::Poll, Local),
     route(Get, DEFERRED, E::DeferredPoll, Local),
     route(Post, DEFERRED, E::DeferredPoll, Partition),

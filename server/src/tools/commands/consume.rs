@@ -6,6 +6,7 @@
 
 mod backlog;
 mod deleted;
+mod exec;
 mod member;
 mod output;
 mod read_progress;
@@ -83,6 +84,8 @@ pub(in crate::tools) struct ConsumeArgs {
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]
+    exec: exec::ExecArgs,
+    #[command(flatten)]
     common: Common,
 }
 
@@ -117,6 +120,9 @@ pub(in crate::tools) fn run(args: &ConsumeArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let (topic_address, group) =
         cluster.with_retries(FAILOVER_TIMEOUT, || args.resolve(&cluster))?;
+    if let Some((command, group)) = args.exec.exec.as_deref().zip(group.as_ref()) {
+        return exec::run(args, command, &cluster, &topic_address, group);
+    }
     let session = Session::new(&cluster, topic_address.identifiers())?;
     let reader = Reader::open(
         session,

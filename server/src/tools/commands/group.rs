@@ -25,7 +25,7 @@ use crate::tools::words;
 
 #[derive(Subcommand)]
 pub(in crate::tools) enum GroupCommand {
-    /// Show the members of a group, and its position and lag in each partition
+    /// Show the members or workers of a group, and its position and lag in each partition
     Describe(GroupArgs),
     /// Move a group without members, so that it reads messages again or skips them. It needs the
     /// right to manage the topic
@@ -289,12 +289,23 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
     };
     let mut json = json!(group);
     json["clients"] = json!(clients);
+    // Each node has its own waiting workers, and the leases of the partitions that it leads.
+    let lists = cluster.get_from_all(&format!("{}/leases", group.path()));
+    let waiting: u64 = lists.iter().map(|list| number(&list["waiting"])).sum();
+    let mut leases = Vec::from_iter(lists.iter().flat_map(|it| items(&it["leases"])).cloned());
+    leases.sort_by_key(|lease| number(&lease["partition"]));
+    json["waiting_workers"] = json!(waiting);
+    json["leases"] = json!(leases);
     args.common.show(&json, || {
         let mut head = vec![
             vec!["group".to_owned(), word(&group.group)],
             vec!["members".to_owned(), group.members.to_string()],
             vec!["lag".to_owned(), group.lag.to_string()],
         ];
+        if waiting > 0 || !leases.is_empty() {
+            let text = format!("{} with a lease, {waiting} waiting", leases.len());
+            head.push(vec!["workers".to_owned(), text]);
+        }
         if let Some(seconds @ 1..) = group.stalled_seconds {
             head.push(vec!["stalled".to_owned(), format!("{seconds} s")]);
         }
@@ -309,6 +320,16 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
         let mut parts = vec![columns(&head), table(&keys, &rows(&group.partitions))];
         if !clients.is_empty() {
             parts.push(table(&["member", "user", "address", "client"], &clients));
+        }
+        if !leases.is_empty() {
+            let keys = [
+                "partition",
+                "user_id",
+                "last_offset",
+                "attempt",
+                "expires_in_ms",
+            ];
+            parts.push(table(&keys, &leases));
         }
         parts.join("\n")
     });

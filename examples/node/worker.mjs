@@ -1,0 +1,31 @@
+// Prints the messages of shop/orders as one of any number of workers of the group "billing".
+import { setTimeout as sleep } from "node:timers/promises";
+
+const base = process.env.BIPLANE_URL ?? "http://localhost:3000";
+const group = `${base}/streams/shop/topics/orders/consumer-groups/billing`;
+const headers = { authorization: `Bearer ${process.env.BIPLANE_TOKEN}` };
+
+// Repeats a request while the cluster is unavailable. After 409 the batch may come again.
+async function post(action) {
+  for (;;) {
+    let status = 503, body;
+    try {
+      const signal = AbortSignal.timeout(40_000);
+      const answer = await fetch(`${group}/${action}`, { method: "POST", headers, signal });
+      [status, body] = [answer.status, await answer.text()];
+    } catch (error) {
+      console.error(`${action}: ${error.message}`);
+    }
+    if (status < 300 || status === 409) return body;
+    if (status < 500) throw new Error(`${action}: ${status} ${body}`);
+    await sleep(1000);
+  }
+}
+
+for (;;) {
+  const { receipt, messages } = JSON.parse(await post("fetch?wait=20&lease=30"));
+  for (const message of messages) {
+    console.log(message.partition, message.offset, message.payload ?? message.payload_base64);
+  }
+  if (receipt) await post(`ack?receipt=${receipt}`);
+}
