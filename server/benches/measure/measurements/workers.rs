@@ -1,5 +1,5 @@
-//! `workers`: HTTP workers of a consumer group on three nodes. It measures how soon a waiting worker
-//! has a message, what idle workers cost, and the rate of `fetch` and `ack`.
+//! `workers`: HTTP workers of a consumer group on three nodes. It measures how soon a waiting
+//! worker has a message, what idle workers cost, and the rate of `fetch` and `ack`.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -1,8 +1,9 @@
-//! Serves the fetches of *workers*, which consume for a consumer group over HTTP without joining it.
+//! Serves the fetches of *workers*, which consume for a consumer group over HTTP without joining
+//! it.
 //!
 //! A fetch waits at the node that has received it. All workers of a group share one queue, and one
-//! watch on the node's own replica of each partition. A partition with unread messages is offered to
-//! the oldest worker. If this node leads it, the worker polls it and gets a lease. Otherwise the
+//! watch on the node's own replica of each partition. A partition with unread messages is offered
+//! to the oldest worker. If this node leads it, the worker polls it and gets a lease. Otherwise the
 //! reply names the partition, and the listener asks its primary with a fetch that does not wait.
 //!
 //! While the group has members, they own all partitions, and workers get nothing.

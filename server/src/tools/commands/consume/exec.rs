@@ -125,7 +125,8 @@ pub(super) fn run(
             .topic_address
             .numbers
             .resolver(cluster, Intent::SendOrPoll);
-        let target = TopicAddress::within(resolver, resolver.stream(stream)?, topic)?;
+        let stream = resolver.stream(stream)?;
+        let target = TopicAddress::within(resolver, stream, topic)?;
         dead_letter::check(cluster, topic_address, &target)?;
         Outcome::Ok(target)
     });
