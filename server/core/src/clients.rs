@@ -57,6 +57,7 @@ mod metadata_writes;
 mod offsets;
 mod on_behalf;
 pub mod options;
+mod partition_replies;
 mod pending;
 mod polls;
 mod purges;

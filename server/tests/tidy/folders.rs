@@ -17,7 +17,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "audit_events credentials resolve system members session_eviction frozen groups sends",
             "token_lifetime",
             "polls offsets purges metadata_reads metadata_writes read_state waiting_reads",
-            "session_links login revoked_sessions receipts workers",
+            "session_links login revoked_sessions receipts workers partition_replies",
             "traffic dispatch",
         ],
     ),

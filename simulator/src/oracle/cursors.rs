@@ -24,6 +24,11 @@ pub(crate) struct Cursors {
     pub(crate) checked: u64,
 }
 
+/// Whether the HTTP listener's request is neither a seek nor an acknowledgement.
+fn is_read(call: &Call) -> bool {
+    matches!(call, Call::Http { header, .. } if header.operation() == Operation::NonReplicated)
+}
+
 impl Cursors {
     /// A call reaches a node.
     pub(crate) fn called(&mut self, token: u64, call: &Call) {
@@ -39,7 +44,10 @@ impl Cursors {
                 operation: Operation::StoreConsumerOffset,
                 body,
                 ..
-            } => {
+            }
+            | Call::Http { group, body, .. }
+                if !is_read(call) =>
+            {
                 if let Ok(store) = StoreConsumerOffset::decode(body)
                     && let Identifier::Numeric(id) = store.consumer.id
                 {

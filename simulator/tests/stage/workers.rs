@@ -102,6 +102,7 @@ impl Scene<'_> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_ends_when_its_partition_is_served_again() {
     assert_caught_with(Bug::ReceiptIgnoresSecret, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -117,6 +118,7 @@ fn a_receipt_ends_when_its_partition_is_served_again() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_is_of_no_use_to_another_user() {
     assert_caught_with(Bug::ReceiptIgnoresUser, SKIP, CALM, |stage| {
         // All ten global permissions, and none for single streams.
@@ -138,6 +140,7 @@ fn a_receipt_is_of_no_use_to_another_user() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_ends_with_a_purge() {
     assert_caught_with(Bug::ReceiptIgnoresIncarnation, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -151,6 +154,7 @@ fn a_receipt_ends_with_a_purge() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_ends_with_a_seek() {
     assert_caught_with(Bug::SeekKeepsLease, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -162,6 +166,7 @@ fn a_receipt_ends_with_a_seek() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_acknowledgement_stays_within_its_batch() {
     assert_caught_with(Bug::AckPassesBatch, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -172,6 +177,7 @@ fn an_acknowledgement_stays_within_its_batch() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_ends_with_its_view_although_its_node_leads_again() {
     assert_caught_with(Bug::AckIgnoresView, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -192,6 +198,7 @@ fn a_receipt_ends_with_its_view_although_its_node_leads_again() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_receipt_does_not_undo_a_seek_that_was_in_flight() {
     assert_caught_with(Bug::AckIgnoresStart, SKIP, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -215,6 +222,7 @@ fn acknowledge_during_seek(stage: &mut Stage, next: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_acknowledgement_waits_for_a_seek_in_flight() {
     assert_caught_with(Bug::AckOvertakesStore, SKIP, CALM, |stage| {
         acknowledge_during_seek(stage, 2)
@@ -226,6 +234,7 @@ fn an_acknowledgement_waits_for_a_seek_in_flight() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn without_faults_each_message_comes_once_at_any_node() {
     assert_caught_with(
         Bug::LeaseIsShared,
@@ -255,6 +264,7 @@ fn without_faults_each_message_comes_once_at_any_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_waits_for_a_lease_and_workers_wait_for_the_member() {
     perform(3, CALM, |stage| {
         let mut scene = Scene::new(stage);
@@ -262,7 +272,7 @@ fn a_member_waits_for_a_lease_and_workers_wait_for_the_member() {
         let member = Member::log_in(scene.stage);
         member.change(scene.stage, Operation::JoinConsumerGroup);
         let hidden = member.poll(scene.stage);
-        let status = scene.ack(batch, None);
+        let status = scene.ack(batch, Some(batch.last));
         let seen = (hidden, status, member.poll(scene.stage));
         scene
             .stage

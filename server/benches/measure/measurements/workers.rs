@@ -50,7 +50,7 @@ impl Client {
     /// Panics unless the request succeeds. `target` follows the topic's path.
     fn post(&mut self, target: &str, body: &str) -> Value {
         let request = format!(
-            "POST /streams/{STREAM}/topics/work/{target} HTTP/1.1\r\nHost: a\r\n\
+            "POST /streams/{STREAM}/topics/jobs/{target} HTTP/1.1\r\nHost: a\r\n\
              Authorization: Bearer {}\r\nContent-Length: {}\r\n\r\n{body}",
             self.token,
             body.len()
@@ -109,10 +109,10 @@ fn cpu_percent(cluster: &Cluster) -> f64 {
 
 fn measure(turn: &Turn<'_>) -> Report {
     let mut cluster = Cluster::launch(turn, &Setting::of(3));
-    cluster.create_topic_with("work", PARTITIONS, &json!({}));
+    cluster.create_topic_with("jobs", PARTITIONS, &json!({}));
     cluster
         .http()
-        .topics("POST", "/work/consumer-groups", &json!({"name": "g"}));
+        .topics("POST", "/jobs/consumer-groups", &json!({"name": "g"}));
     let primary = cluster.primary();
     let token = cluster.nodes.renew_token(primary);
     let at = |node: usize| Client::new(cluster.nodes.ports(node % 3).http.address, &token);

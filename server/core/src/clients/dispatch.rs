@@ -2,12 +2,9 @@
 //! version, checksum (`body_seal`), login and freeze (`Admission`). The `Wait` that is stored under
 //! a token then leads the reply of a plane or a job back to its request.
 
-mod invariants;
-
-use biplane_metadata_plane::Freshness;
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
+use biplane_metadata_plane::{Freshness, MetadataPlane};
 use biplane_partition_plane::Output as Partition;
-use biplane_partition_plane::status::BEFORE_HORIZON;
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::mutated;
 use biplane_wire::request::{ClientVersion, PollMessages};
@@ -22,7 +19,7 @@ use super::credentials::{self, user_of};
 use super::frozen::{FreezeRefusals, reads_partition};
 use super::groups::ConsumerGroups;
 use super::login::{self, Logins, ReadIndexWait};
-use super::pending::Wait;
+use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
@@ -33,13 +30,14 @@ use super::session_eviction::SessionEviction;
 use super::step::{Refusal, Served, Step, require_metadata};
 use super::traffic::count_traffic;
 use super::waiting_reads::WaitingReads;
-use super::work_requests::{self, Acknowledgement};
+use super::work_requests;
 use super::workers::{self, Workers};
 use super::{
-    audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, receipts,
-    resolve, revoked_sessions, session_links,
+    audit_events, members, metadata_reads, metadata_writes, offsets, partition_replies, polls,
+    purges, receipts, resolve, revoked_sessions, session_links,
 };
 use crate::cluster_identity::KEYWORD;
+use crate::invariants::Leak;
 use crate::io::{ClientInput, ConnectionId, Input};
 use crate::monitor::ClientCounts;
 use crate::shard::{Answer, Output as Shard};
@@ -301,13 +299,8 @@ impl Clients {
             (_, Some(_)) if step.admission().is_frozen() => self.frozen.refuse(step, info),
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
-            (StoreConsumerOffset, Some(bound))
-                if info.protocol == Protocol::Http
-                    && Acknowledgement::decode(request.frame.body()).is_some() =>
-            {
-                let frame = request.frame.clone();
-                receipts::acknowledge(step, &mut self.groups.leases, request, bound)
-                    .map_err(|refusal| audit_events::refused(step, &info, &frame, refusal))?;
+            (StoreConsumerOffset, Some(bound)) if receipts::is_acknowledgement(&request) => {
+                receipts::acknowledge(step, &mut self.groups.leases, request, bound)?
             }
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
                 offsets::write_offset(step, &mut self.groups, &request, bound).map_err(
@@ -522,37 +515,10 @@ impl Clients {
             count_traffic(step, wait, to, reply);
         }
         match (wait, output) {
-            (Some(Wait::Partition(info, group)), Shard::Plane(output)) => match output {
-                Partition::Reply {
-                    status: BEFORE_HORIZON,
-                    ..
-                } => {
-                    // The send may be a retry from before the horizon, when the replica last forgot
-                    // a receipt. A new connection proves that later sends are new.
-                    session_links::force_reconnect(step, &mut self.reads, info.connection);
-                    step.refuse(&info, ErrorCode::TransientNotAccepted);
-                }
-                Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
-                    // A copy of the frozen cluster may lack this write, so it is not confirmed.
-                    step.refuse(&info, ErrorCode::TransientNotCommitted);
-                }
-                Partition::Reply {
-                    message, status, ..
-                } => {
-                    step.pass_on(&info, message, status == 0);
-                    if info.header.operation() == Operation::StoreConsumerOffset {
-                        self.workers
-                            .on_stored(step, &mut self.groups.leases, group, token, status);
-                    }
-                }
-                Partition::PollReply { reply, .. } if self.workers.is_polling(token) => {
-                    self.workers
-                        .on_polled(step, &mut self.groups.leases, token, Some(reply));
-                }
-                Partition::PollReply { reply, .. } => polls::on_polled(step, &info, group, reply),
-                Partition::OffsetReply { reply, .. } => offsets::on_offset(step, &info, &reply),
-                _ => {}
-            },
+            (Some(Wait::Partition(info, group)), Shard::Plane(output)) => {
+                let parts = (&mut self.reads, &mut self.workers, &mut self.groups.leases);
+                partition_replies::on_reply(step, parts, &info, (group, token), output);
+            }
             (Some(Wait::Partition(..)), _) if self.workers.is_polling(token) => {
                 self.workers
                     .on_polled(step, &mut self.groups.leases, token, None);
@@ -595,5 +561,39 @@ impl Clients {
     pub(crate) fn end_all_waiting_reads(&mut self, step: &mut Step<'_>) {
         self.reads.refuse_all(step);
         self.workers.refuse_all(step);
+    }
+
+    pub(crate) fn check_invariants(
+        &self,
+        sessions: &Sessions,
+        pending: &Pending,
+        metadata: &MetadataPlane,
+        now: u64,
+    ) {
+        self.logins.check_invariants(pending, now);
+        self.sends.check_invariants(metadata);
+        self.reads.check_invariants(sessions, pending, now);
+        self.workers
+            .check_invariants(&self.groups.leases, pending, now);
+        self.frozen.check_invariants(sessions, now);
+        self.groups.check_invariants(pending, metadata);
+        self.eviction.check_invariants(metadata.logins_refused());
+        self.route_views
+            .check_invariants(metadata.applied_timestamp());
+        let kept = self
+            .logins
+            .kept_requests()
+            .chain(self.reads.kept_requests())
+            .chain(self.workers.kept_requests());
+        sessions.check_invariants(kept.chain(self.frozen.kept_requests()), pending);
+    }
+
+    /// Names something that is still kept for clients, which is a leak once all are gone.
+    pub(crate) fn find_leak(&self) -> Leak {
+        let requests = self.logins.find_leak().or(self.reads.find_leak());
+        requests
+            .or(self.workers.find_leak())
+            .or(self.frozen.find_leak())
+            .or(self.groups.find_leak())
     }
 }

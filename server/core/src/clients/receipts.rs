@@ -20,7 +20,7 @@ use biplane_wire::{AckLevel, Codec as _, ErrorCode, Identifier, Message, View};
 use super::leases::{Leases, status_of};
 use super::resolve::resolve;
 use super::sends;
-use super::session::{Bound, Request};
+use super::session::{Bound, Protocol, Request};
 use super::step::{Served, Step, header_for_plane};
 use super::work_requests::{Acknowledgement, LEASE_ENDED};
 use crate::shard::{Answer, Cursor, Question};
@@ -58,6 +58,12 @@ fn led_view(
             Ok(None)
         }
     }
+}
+
+/// Whether a store of an offset comes with a receipt.
+pub(super) fn is_acknowledgement(request: &Request) -> bool {
+    request.info.protocol == Protocol::Http
+        && Acknowledgement::decode(request.frame.body()).is_some()
 }
 
 /// Stores the offset of leased messages.
