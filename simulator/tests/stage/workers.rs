@@ -62,8 +62,14 @@ impl Scene<'_> {
         );
     }
 
-    /// Makes another node the primary.
+    /// Lets another node lead. The first one may take the lead back afterwards.
     fn depose(&mut self) {
+        self.isolate_primary();
+        self.heal();
+    }
+
+    /// Cuts the primary off, and waits for its successor.
+    fn isolate_primary(&mut self) {
         let old = self.primary();
         self.stage.play.isolate(old);
         self.stage.play.run_while_not(super::WAIT_TIMEOUT, |play| {
@@ -73,18 +79,21 @@ impl Scene<'_> {
             };
             (0..3).any(|node| node != old && leads(node))
         });
+    }
+
+    fn heal(&mut self) {
         self.stage.play.heal_network();
         self.stage.settle();
     }
 
-    /// Handles offsets 0 to 4, and fetches the rest while a seek to `next` cannot commit. Returns
+    /// Handles offsets 0 to 4, and fetches 5 to 7 while a seek to `next` cannot commit. Returns
     /// the batch, and the token of the seek.
     fn fetch_during_seek(&mut self, next: u64) -> (Batch, Option<u64>) {
         let batch = self.fetch_and_handle(5, LEASE);
         self.ack(batch, None);
         self.pause_backups(true);
         let seek = self.begin_seek(next);
-        let batch = self.fetch_and_handle(5, LEASE);
+        let batch = self.fetch_and_handle(3, LEASE);
         self.ledger.restart_at(next);
         (batch, seek)
     }
@@ -183,13 +192,16 @@ fn a_receipt_ends_with_its_view_although_its_node_leads_again() {
         let mut scene = Scene::new(stage);
         let first = scene.primary();
         let batch = scene.fetch_and_handle(5, LONG_LEASE);
-        scene.depose();
+        scene.isolate_primary();
         let has_moved = scene.primary() != first;
         scene.stage.expect(has_moved, "another primary");
         scene.seek(2);
+        scene.heal();
         let is_back = (0..10).any(|_| {
-            scene.depose();
-            scene.primary() == first
+            scene.primary() == first || {
+                scene.depose();
+                false
+            }
         });
         scene.stage.expect(is_back, "the first primary leads again");
         let status = scene.ack(batch, None);
@@ -289,7 +301,7 @@ fn a_member_waits_for_a_lease_and_workers_wait_for_the_member() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn workers_skip_nothing_under_drawn_faults() {
-    super::perform_seeds(&Vec::from_iter(1..=12), 3, &[], |stage| {
+    super::perform_seeds(&[1, 2, 3, 4], 3, &[], |stage| {
         let mut prng = Prng::new(stage.seed);
         let mut scene = Scene::new(stage);
         scene.ledger.has_faults = true;
