@@ -26,6 +26,7 @@ mod manual;
 mod messages;
 mod nginx;
 mod numeric_names;
+mod openapi;
 mod operator_json;
 mod origins;
 mod outages;

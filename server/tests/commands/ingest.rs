@@ -26,7 +26,7 @@ fn post(site: &Site, node: usize, token: &str, path: &str, more: &str, body: &[u
     web::send(site.cluster.ports(node).http.address, &request).unwrap()
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
@@ -129,80 +129,6 @@ fn bodies_are_split_as_asked_and_a_refused_one_stores_nothing() {
     );
     assert_eq!(messages[6]["key"], "ann");
     assert_eq!(ask("", "", &large[..3_000_000]).status, 200);
-}
-
-fn assert_fits(value: &Value, schema: &Value) {
-    match schema["type"].as_str().unwrap() {
-        "object" => {
-            let (members, known) = (value.as_object().unwrap(), &schema["properties"]);
-            assert!(
-                members.keys().eq(known.as_object().unwrap().keys()),
-                "{value}"
-            );
-            for (name, member) in members {
-                assert_fits(member, &known[name]);
-            }
-        }
-        "array" => {
-            for element in value.as_array().unwrap() {
-                assert_fits(element, &schema["items"]);
-            }
-        }
-        other => assert!(other == "integer" && value.is_u64(), "{value}"),
-    }
-}
-
-#[test]
-fn the_openapi_file_has_the_parameters_and_statuses_of_ingest() {
-    let file = include_str!("../../../docs/reference/openapi.json");
-    let file: Value = serde_json::from_str(file).unwrap();
-    let operation = &file["paths"]["/streams/{stream}/topics/{topic}/ingest"]["post"];
-    let site = Site::start(1);
-    site.run("topic create s t");
-    let root = site.token();
-    let success = &operation["responses"]["200"]["content"]["application/json"]["schema"];
-    let parameters = operation["parameters"].as_array().unwrap();
-    for parameter in parameters.iter().filter(|it| it["in"] == "query") {
-        let (name, schema) = (parameter["name"].as_str().unwrap(), &parameter["schema"]);
-        for value in schema["enum"]
-            .as_array()
-            .or(schema["examples"].as_array())
-            .unwrap()
-        {
-            let path = format!("t/ingest?{name}={}", value.as_str().unwrap());
-            assert_fits(&post(&site, 0, root, &path, "", b"[1]").json(), success);
-        }
-    }
-    let stranger = site.secret("user create stranger --with-token");
-    let mut answers = vec![
-        post(&site, 0, root, "t/ingest", "", b"a"),
-        post(&site, 0, root, "t/ingest?other=1", "", b"a"),
-        post(&site, 0, "wrong", "t/ingest", "", b"a"),
-        post(&site, 0, &stranger, "t/ingest", "", b"a"),
-        post(&site, 0, root, "absent/ingest", "", b"a"),
-        post(
-            &site,
-            0,
-            root,
-            "t/ingest",
-            GZIP,
-            &gzip(&[1; 1 << 16]).repeat(257),
-        ),
-        post(&site, 0, root, "t/ingest", "content-encoding: br\r\n", b"a"),
-    ];
-    site.call(
-        0,
-        root,
-        "DELETE /streams/s/topics/t/partitions?partitions_count=1",
-        &Value::Null,
-    );
-    answers.push(post(&site, 0, root, "t/ingest", "", b"a"));
-    let seen = BTreeSet::from_iter(answers.iter().map(|it| it.status.to_string()));
-    assert!(
-        seen.iter()
-            .eq(operation["responses"].as_object().unwrap().keys()),
-        "{seen:?}"
-    );
 }
 
 #[test]

@@ -110,11 +110,11 @@ impl Endpoint {
     /// Whether the endpoint is for programs without an SDK. It then takes Basic credentials, and
     /// has the statuses of [`super::statuses`].
     pub(crate) fn is_plain(self) -> bool {
-        matches!(self, Self::Ingest | Self::IngestBatches)
-            || matches!(
-                self,
-                Self::Fetch | Self::Acknowledge | Self::Extend | Self::Leases
-            )
+        use Endpoint::{Acknowledge, Extend, Fetch, Ingest, IngestBatches, Leases};
+        matches!(
+            self,
+            Ingest | IngestBatches | Fetch | Acknowledge | Extend | Leases
+        )
     }
 
     /// Whether the endpoint describes the node itself, which operators need most when its metadata
@@ -405,6 +405,22 @@ mod tests {
         assert_eq!(endpoint(Get, "/streams/").map(|found| found.0), None);
         assert_eq!(endpoint(Get, "/streams//topics").map(|found| found.0), None);
         assert_eq!(endpoint(Get, "/nowhere").map(|found| found.0), None);
+    }
+
+    #[test]
+    fn the_openapi_file_has_every_route_for_plain_clients() {
+        let file = include_str!("../../../../docs/reference/openapi.json");
+        let file: serde_json::Value = serde_json::from_str(file).unwrap();
+        let paths = file["paths"].as_object().unwrap();
+        // Only nodes forward batches.
+        let is_public = |it: &&Route| it.endpoint.is_plain() && it.endpoint != E::IngestBatches;
+        for route in ROUTES.iter().filter(is_public) {
+            let method = route.method.as_str().to_lowercase();
+            let is_described = |(path, methods): (&String, &serde_json::Value)| {
+                parameters(route.path, path).is_some() && methods[&method].is_object()
+            };
+            assert!(paths.iter().any(is_described), "{}", route.path);
+        }
     }
 
     #[test]
