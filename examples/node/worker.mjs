@@ -1,9 +1,8 @@
-// Prints the messages of shop/orders as one of any number of workers of the group "billing".
+// Prints the messages of the topic at TOPIC_URL as one of any number of workers of the group "billing".
 import { setTimeout as sleep } from "node:timers/promises";
 
-const base = process.env.BIPLANE_URL ?? "http://localhost:3000";
-const group = `${base}/streams/shop/topics/orders/consumer-groups/billing`;
-const headers = { authorization: `Bearer ${process.env.BIPLANE_TOKEN}` };
+const group = `${process.env.TOPIC_URL}/consumer-groups/billing`;
+const headers = { authorization: `Bearer ${process.env.TOKEN}` };
 
 // Repeats a request while the cluster is unavailable. After 409 the batch may come again.
 async function post(action) {

@@ -84,6 +84,7 @@ const SERVER_LAYERS: &[&str] = &[
     "driver::peer",
     "driver::queries",
     "driver::connection",
+    "driver::messages",
     "driver::http",
     "driver::node",
     "tools",

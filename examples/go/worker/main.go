@@ -1,4 +1,4 @@
-// Prints the messages of shop/orders as one of any number of workers of the group "billing".
+// Prints the messages of the topic at TOPIC_URL as one of any number of workers of the group "billing".
 package main
 
 import (
@@ -12,8 +12,7 @@ import (
 	"time"
 )
 
-var group = cmp.Or(os.Getenv("BIPLANE_URL"), "http://localhost:3000") +
-	"/streams/shop/topics/orders/consumer-groups/billing/"
+var group = os.Getenv("TOPIC_URL") + "/consumer-groups/billing/"
 
 // post repeats a request while the cluster is unavailable. After 409 the batch may come again.
 func post(action string) []byte {
@@ -22,7 +21,7 @@ func post(action string) []byte {
 		if err != nil {
 			log.Fatal(err)
 		}
-		request.Header.Set("Authorization", "Bearer "+os.Getenv("BIPLANE_TOKEN"))
+		request.Header.Set("Authorization", "Bearer "+os.Getenv("TOKEN"))
 		answer, err := (&http.Client{Timeout: 40 * time.Second}).Do(request)
 		if err != nil {
 			log.Print(err)

@@ -22,6 +22,8 @@ pub struct Prospect {
     /// The offset after the last message. Because of retention and gaps, there may be no message
     /// between `start` and this.
     pub end: u64,
+    /// Like `end`, but with the sends that this replica has and does not know to be committed.
+    pub pending_end: u64,
     /// The replica's view, if it is the primary.
     pub led_view: Option<View>,
 }
@@ -134,6 +136,7 @@ impl Group {
         Ok(Prospect {
             start,
             end,
+            pending_end: end.max(self.part.state.unapplied.last_next().unwrap_or(0)),
             led_view,
         })
     }

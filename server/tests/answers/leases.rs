@@ -211,19 +211,20 @@ fn a_worker_that_has_hung_up_keeps_no_batch() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_worker_at_a_backup_needs_no_heartbeat_between_two_batches() {
+fn a_worker_at_a_backup_needs_no_heartbeat() {
     let mut shop = Shop::new(rare_heartbeats(), 1);
     let backup = (shop.cluster.primary() + 1) % 3;
     shop.send(0, &[&b"a"[..]; 20]);
     for offset in 0..20 {
-        let batch = shop.fetch(
-            backup,
-            if offset == 0 {
-                "count=1"
-            } else {
-                "count=1&wait=0"
-            },
-        );
+        let query = ["count=1", "count=1&wait=0"][usize::from(offset > 0)];
+        let batch = shop.fetch(backup, query);
+        assert_eq!(offsets(&batch), [offset]);
+        assert_eq!(shop.present(backup, &batch, "ack?"), 204);
+    }
+    // No later frame tells the backup that these sends are committed.
+    for offset in 20..25 {
+        shop.send(0, &[b"b"]);
+        let batch = shop.fetch(backup, "wait=2");
         assert_eq!(offsets(&batch), [offset]);
         assert_eq!(shop.present(backup, &batch, "ack?"), 204);
     }
@@ -232,10 +233,8 @@ fn a_worker_at_a_backup_needs_no_heartbeat_between_two_batches() {
 /// Runs an example worker until it has acknowledged all, and checks what it has printed.
 fn run_example(shop: &Shop, mut worker: Command) {
     shop.send(0, &[b"one", b"\xff"]);
-    let url = format!("http://{}", shop.cluster.ports(0).http.address);
-    worker
-        .env("BIPLANE_URL", url)
-        .env("BIPLANE_TOKEN", &shop.token);
+    let url = format!("http://{}{TOPIC}", shop.cluster.ports(0).http.address);
+    worker.env("TOPIC_URL", url).env("TOKEN", &shop.token);
     let worker = Background::start(&mut worker);
     shop.wait_for_no_lag();
     shop.wait_for_workers(0, 1);

@@ -1,4 +1,4 @@
-//! The programs and settings of the manual's page on plain HTTP, as it shows them.
+//! The example producers, and the shippers with the settings that the manual shows.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,6 +14,7 @@ use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
 
 const PAGE: &str = include_str!("../../../docs/reference/http.md");
+const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
 const OUTAGE: Duration = Duration::from_secs(120);
 const LIMIT: Duration = Duration::from_secs(150);
 
@@ -35,13 +36,13 @@ fn save(site: &Site, file: &str, replacements: &[(&str, &str)]) -> PathBuf {
 fn the_producers_in_node_and_go_send_keyed_lines() {
     let site = Site::start(1);
     for (topic, program, words, file) in [
-        ("js", "node", &[][..], "producer.mjs"),
-        ("go", "go", &["run"], "producer.go"),
+        ("js", "node", &[][..], "node/producer.mjs"),
+        ("go", "go", &["run"], "go/producer/main.go"),
     ] {
         site.run(&format!("topic create cafe {topic}"));
         let url = format!("http://{}/streams/cafe/topics/{topic}", site.http(0));
         let mut command = Command::new(program);
-        command.args(words).arg(save(&site, file, &[]));
+        command.args(words).arg(format!("{EXAMPLES}/{file}"));
         command.env("TOPIC_URL", url).env("TOKEN", site.token());
         printed(feed(&mut command, b"{\"customer\":\"ada\"}\n\n"));
         assert_eq!(site.json(&format!("consume cafe {topic}"))["key"], "ada");

@@ -4,7 +4,8 @@
 //! A fetch waits at the node that has received it. All workers of a group share one queue, and one
 //! watch on the node's own replica of each partition. A partition with unread messages is offered
 //! to the oldest worker. If this node leads it, the worker polls it and gets a lease. Otherwise the
-//! reply names the partition, and the listener asks its primary with a fetch that does not wait.
+//! reply names the partition, and the listener asks its primary with a fetch that waits only for a
+//! commit in progress.
 //!
 //! While the group has members, they own all partitions, and workers get nothing.
 
@@ -303,19 +304,13 @@ impl Workers {
                 }
             }
         }
-        // A watch is silent while its shard is busy, but no wait lasts much longer for that.
-        let grace = if queue.is_informed() { 0 } else { IDLE_TICKS };
-        queue.workers.retain(|worker| {
-            if step.tick < worker.deadline + grace {
-                return true;
-            }
-            match check(step, address, worker) {
+        for worker in queue.take_overdue(step.tick) {
+            match check(step, address, &worker) {
                 Err(code) => step.refuse(&worker.info, code),
                 Ok(()) if has_members => step.refuse(&worker.info, GROUP_HAS_MEMBERS),
                 Ok(()) => step.succeed(&worker.info, &[]),
             }
-            false
-        });
+        }
     }
 
     pub(super) fn on_watched(

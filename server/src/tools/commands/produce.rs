@@ -79,9 +79,9 @@ pub(in crate::tools) struct ProduceArgs {
     /// Send the whole input as one message, unchanged, even if it is compressed
     #[arg(long)]
     raw: bool,
-    /// Read what `consume --json` wrote, and keep ids, keys, headers, origin timestamps and partitions.
-    /// In a topic with fewer partitions, as one from `--create`, a partition number is taken modulo
-    /// their count
+    /// Read what `consume --json` wrote, and keep ids, keys, headers, origin timestamps and
+    /// partitions. In a topic with fewer partitions, as one from `--create`, a partition number is
+    /// taken modulo their count
     #[arg(long, conflicts_with_all = ["raw", "header"])]
     from_json: bool,
     #[command(flatten)]

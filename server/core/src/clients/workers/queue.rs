@@ -15,6 +15,8 @@ use crate::io::Account;
 /// How long a partition is not offered again while nothing changes. Its primary may have leased it,
 /// which no other node sees, or retention may have removed its unread messages.
 const OFFER_TICKS: u64 = ticks_from_secs(1);
+/// How long a fetch may outlast its wait while it is likely to find messages.
+const GRACE_TICKS: u64 = ticks_from_secs(1);
 
 /// The ids of a stream, a topic and a consumer group.
 pub(super) type Address = (u32, u32, u32);
@@ -40,6 +42,14 @@ pub(super) struct Partition {
     pub(super) rests_until: u64,
 }
 
+impl Partition {
+    /// Whether this node leads it, and its only unread messages are about to be committed.
+    fn awaits_commit(&self) -> bool {
+        matches!(self.found, Some(Ok(it))
+            if it.led_view.is_some() && (it.end..it.pending_end).contains(&it.start))
+    }
+}
+
 pub(super) struct Queue {
     /// The token of the watches.
     pub(super) watch: u64,
@@ -62,16 +72,28 @@ impl Queue {
         };
         // More messages behind a batch that another node has leased free nothing.
         let only_grew = matches!((partition.found, found), (Some(Ok(old)), Ok(new))
-            if new.led_view.is_none() && old.start == new.start && old.start < old.end);
+            if new.led_view.is_none() && old.start == new.start && old.start < old.pending_end);
         if !only_grew {
             partition.rests_until = 0;
         }
         partition.found = Some(found);
     }
 
-    /// Whether every watch has reported, so that a fetch which finds nothing may end.
-    pub(super) fn is_informed(&self) -> bool {
-        self.partitions.values().all(|it| it.found.is_some())
+    /// Removes the workers whose wait has ended, and returns them.
+    pub(super) fn take_overdue(&mut self, now: u64) -> Vec<Worker> {
+        // A watch is silent while its shard is busy.
+        let is_informed = self.partitions.values().all(|it| it.found.is_some());
+        let is_overdue = |worker: &Worker| {
+            // Another node forwards a fetch as soon as it has a send's prepare.
+            let named = worker.only.and_then(|it| self.partitions.get(&it));
+            let may_find_more = !is_informed || named.is_some_and(Partition::awaits_commit);
+            now >= worker.deadline + if may_find_more { GRACE_TICKS } else { 0 }
+        };
+        let mut overdue = Vec::new();
+        while let Some(index) = self.workers.iter().position(is_overdue) {
+            overdue.extend(self.workers.remove(index));
+        }
+        overdue
     }
 
     /// Takes the oldest worker for which a partition has unread messages. Also returns that
@@ -91,11 +113,14 @@ impl Queue {
             .iter()
             .take_while(|(id, _)| Some(**id) <= self.last_offered);
         let (index, group, leads) = after.chain(before).find_map(|(&group, partition)| {
-            let found = partition.found?.ok().filter(|it| it.start < it.end)?;
-            if now < partition.rests_until || leases.is_taken((group, self.key)) {
+            let found = partition.found?.ok()?;
+            let leads = found.led_view.is_some();
+            // A backup may learn of a commit only with the next heartbeat, so it does not wait.
+            let end = if leads { found.end } else { found.pending_end };
+            let is_taken = || leases.is_taken((group, self.key));
+            if found.start >= end || now < partition.rests_until || is_taken() {
                 return None;
             }
-            let leads = found.led_view.is_some();
             let fits = |it: &Worker| it.only.is_none_or(|only| only == group && leads);
             Some((self.workers.iter().position(fits)?, group, leads))
         })?;

@@ -259,8 +259,8 @@ impl Web {
         }
     }
 
-    /// Fetches from a partition that another node leads. That node does not wait, since few
-    /// requests may be forwarded at once.
+    /// Fetches from a partition that another node leads. That node waits only for a commit in
+    /// progress, since few requests may be forwarded at once.
     async fn fetch_elsewhere(
         &self,
         call: &Call,

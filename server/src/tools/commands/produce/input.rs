@@ -523,7 +523,8 @@ impl Batcher {
             }
             Spread::ByField(field) => Some(field.find(payload).ok_or_else(|| {
                 format!(
-                    "line {line} has no string or number of 1 to {KEY_BYTES_MAX} bytes at --key-field"
+                    "line {line} has no string or number of 1 to {KEY_BYTES_MAX} bytes at \
+                     --key-field"
                 )
             })?),
         })
