@@ -268,13 +268,7 @@ impl Web {
             body.options
                 .explain(OptionScope::User, Purpose::Creation, refusal)
         };
-        let (kind, body) = if call.parameters.is_empty() {
-            self.encode(&request)?
-        } else {
-            self.for_user(call, &request)?
-        };
-        let payload = self.write_body(call, caller, kind, body).await;
-        let payload = payload.map_err(explain)?;
+        let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let user: UserDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&UserJson::from(user)))
     }
@@ -424,7 +418,13 @@ impl Web {
                         sets no limit";
             refusal.about("expiry", rule)
         };
-        let payload = self.write(call, caller, &request).await.map_err(explain)?;
+        let (kind, body) = if call.parameters.is_empty() {
+            self.encode(&request)?
+        } else {
+            self.for_user(call, &request)?
+        };
+        let payload = self.write_body(call, caller, kind, body).await;
+        let payload = payload.map_err(explain)?;
         let raw: RawPersonalAccessToken<'_> = decode(&payload)?;
         Ok(Answer::json(&json!({ "token": raw.token.as_str() })))
     }
