@@ -85,7 +85,8 @@ fn keys_choose_partitions_and_headers_arrive() {
         for (message, _) in own {
             let partition = biplane_wire::Partitioning::key_index(name.as_bytes(), 3);
             assert_eq!(message["partition"], json!(partition));
-            assert_eq!(message["headers"], json!({ "from": "test" }));
+            let headers = json!({ "from": "test", "biplane-key": name });
+            assert_eq!(message["headers"], headers);
         }
     }
     let keyless = feed(

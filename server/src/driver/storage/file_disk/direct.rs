@@ -11,8 +11,8 @@
 //!
 //! The page cache takes a burst faster than most disks, so unsynced flushes use it.
 //!
-//! The batches of the redo files bypass it too. It keeps those files in large folios: each sync would
-//! walk a whole folio, and a second batch in it would be written only after the first.
+//! The batches of the redo files bypass it too. It keeps those files in large folios: each sync
+//! would walk a whole folio, and a second batch in it would be written only after the first.
 //!
 //! What a peer catches up with is read once. A large read of which the page cache has all comes
 //! from there; any other comes around it as well.
