@@ -223,7 +223,8 @@ def one_node_to_three(box: Sandbox) -> None:
     hosts.run("seq 2 | biplane produce shop orders --create")
     box.prints("biplane consume shop orders --group billing --count 1", "1\n")
     hosts.run("biplane user create checkout --produce shop/orders --with-token > lost.token")
-    hosts.run(blocks("commands.md", "Replace a token")[0])
+    replace_token = blocks("commands.md", "Replace a token")[0]
+    hosts.run(f"export BIPLANE_PASSWORD={password}\n{replace_token}")
     box.run("echo lost | BIPLANE_TOKEN=$(cat lost.token) biplane produce shop orders", 1)
 
     move, restore = blocks("deployment.md", "From one node to three")

@@ -93,6 +93,7 @@ fn bodies_are_split_as_asked_and_a_refused_one_stores_nothing() {
         ("", "", &b""[..], 400),
         ("spilt=lines", "", b"a", 400),
         ("key=a&key_field=/a", "", b"a", 400),
+        ("key=%FF", "", b"a", 400),
         ("key_header=Authorization", "", b"a", 400),
         ("split=array", "", b"[1,]", 400),
         ("split=array", "", b"[1] 2", 400),
@@ -166,5 +167,6 @@ fn an_administrator_creates_tokens_for_all_but_root() {
     };
     assert_eq!(create(&plain, "admin"), 403);
     assert_eq!(create(&admin, "iggy"), 403);
+    site.audited("user=admin action=create_personal_access_token object=iggy");
     assert_eq!(create(&admin, "app"), 200);
 }

@@ -62,6 +62,12 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
         Operation::ChangePassword => Names(state).on_user("reset_password", target_user),
         Operation::UpdateUser => Names(state).on_user("end_access", target_user),
         Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", target_user),
+        // The log hides an object with the name of a token that does not exist.
+        operation @ Operation::CreatePersonalAccessToken
+            if on_behalf::authorize(state, caller, operation, target_user).is_err() =>
+        {
+            Names(state).on_user("create_personal_access_token", target_user)
+        }
         _ => describe(state, header, body, owner),
     };
     (

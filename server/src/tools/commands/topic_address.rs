@@ -13,6 +13,7 @@ use crate::tools::status::usage::Reader;
 
 /// How long `produce` and `consume` wait for a failover before they begin, as their sessions do.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const OLDER_NODE: &str = "a node runs an older release, which cannot do this: upgrade it first";
 
 // A doc comment would become the help of each command that has these.
 #[derive(clap::Args)]
@@ -75,6 +76,7 @@ impl TopicAddress {
             Some(E::PartitionNotFound) => {
                 format!("{self} has no such partition; see `biplane topic describe`").into()
             }
+            _ if error.is_unknown_route() => OLDER_NODE.into(),
             _ if error.is_missing_topic() || error.has_status(404) => {
                 format!("there is no {self}; `biplane topic create` makes one").into()
             }
@@ -93,9 +95,7 @@ impl fmt::Display for TopicAddress {
 pub(super) fn explain_managed(error: Error, user: &Target, rule: &str) -> Error {
     match error {
         _ if is_forbidden(&error) => format!("{error}: {rule}").into(),
-        Error::Refused {
-            status: 404, id: 0, ..
-        } => "a node runs an older release, which cannot do this: upgrade it first".into(),
+        _ if error.is_unknown_route() => OLDER_NODE.into(),
         Error::Refused { status: 404, .. } => {
             format!("there is no user {user}; see `biplane user list`").into()
         }

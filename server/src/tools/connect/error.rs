@@ -133,6 +133,17 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
 
+    pub(in crate::tools) fn is_unknown_route(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused {
+                status: 404,
+                id: 0,
+                ..
+            }
+        )
+    }
+
     /// Whether the cluster refuses a token or a password.
     pub(in crate::tools) fn refuses_credential(&self) -> bool {
         self.has_status(401) || self.code() == Some(ErrorCode::InvalidCredentials)

@@ -97,3 +97,19 @@ fn a_failing_message_becomes_a_dead_letter_but_a_typo_makes_none() {
     assert_eq!(slow["headers"]["biplane-origin-offset"], "1");
     assert_eq!(slow["headers"]["biplane-origin-topic"], "orders");
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_run_without_follow_outlasts_the_lease_of_a_killed_worker() {
+    let shop = Shop::new(Setup::new(1), 1);
+    shop.send(0, &[b"left"]);
+    shop.fetch(0, "lease=5");
+    let words = [
+        "consume", "shop", "orders", "--group", "billing", "--exec", "cat",
+    ];
+    let output = shop.command(&words).output().unwrap();
+    assert!(
+        output.status.success() && output.stdout == b"left",
+        "{output:?}"
+    );
+}

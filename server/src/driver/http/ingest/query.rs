@@ -1,5 +1,7 @@
 //! The parameters of an ingest. An unknown one is refused, since a typo would store wrong messages.
 
+use percent_encoding::percent_decode_str;
+
 use super::bad_request;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::Head;
@@ -26,6 +28,9 @@ pub(super) struct Query {
 
 impl Query {
     pub(super) fn of(head: &Head) -> Result<Self, Answer> {
+        // The parser would replace other bytes, and so merge distinct keys.
+        let text = percent_decode_str(&head.query).decode_utf8();
+        text.map_err(|_| bad_request("bad_parameter", "The parameters must be UTF-8"))?;
         let (mut split, mut keys) = (None, None);
         for (name, value) in form_urlencoded::parse(head.query.as_bytes()) {
             let refuse = |rule: &str| bad_request("bad_parameter", &format!("`{name}` {rule}"));

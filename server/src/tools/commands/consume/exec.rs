@@ -152,6 +152,8 @@ pub(super) fn run(
     deadline::ask_for_grace("the command still runs, and its message will come again".into());
     let explain = |error| topic_address.explain(error, "read");
     while worker.left > 0 && !worker.is_stopped() {
+        // This comes before the fetch, during which the lease of a killed worker may expire.
+        let is_last = !args.follow && !worker.sees_lease();
         let count = worker.left.min(args.batch.min(COUNT_MAX).into());
         let fetch = format!("fetch?wait={WAIT_SECONDS}&lease={LEASE_SECONDS}&count={count}");
         let batch: Batch = match worker.post(&fetch) {
@@ -173,7 +175,7 @@ pub(super) fn run(
         };
         if !batch.messages.is_empty() {
             worker.work_on(&batch)?;
-        } else if !args.follow {
+        } else if is_last {
             break;
         }
     }
@@ -186,6 +188,14 @@ pub(super) fn run(
 impl Worker<'_> {
     fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed) || deadline::has_passed()
+    }
+
+    /// Whether another worker has messages, which it may leave unhandled.
+    fn sees_lease(&self) -> bool {
+        let lists = self
+            .cluster
+            .get_from_all(&format!("{}/leases", self.group_path));
+        lists.iter().any(|list| list["leases"].get(0).is_some())
     }
 
     /// Makes a request of the group, through a failover. Each of them may be repeated.
