@@ -119,6 +119,7 @@ impl Client {
     ) -> Option<Vec<u8>> {
         // Every attempt has this number, so that the node recognises a retry.
         let request = self.next();
+        let mut unknown_for = None;
         let deadline = self.play.elapsed().saturating_add(self.timeout);
         for _ in 0..ATTEMPTS {
             if self.play.elapsed() >= deadline {
@@ -127,6 +128,11 @@ impl Client {
             if let Some(node) = self.leader(group)
                 && let Some((client, session)) = self.login(node)
             {
+                // In another session it would be a second send, which protocol 0.11 stores too.
+                let is_send = operation == Operation::SendMessages;
+                if is_send && unknown_for.is_some_and(|earlier| earlier != client) {
+                    break;
+                }
                 let call = Call::Request {
                     group,
                     client,
@@ -138,6 +144,7 @@ impl Client {
                 };
                 match self.ask(node, call)? {
                     Answer::Replied { code: 0, message } => return Some(message.body().to_vec()),
+                    Answer::Transient { maybe: true, .. } => unknown_for = Some(client),
                     Answer::Transient { .. } => {}
                     Answer::Evicted(_) => _ = self.logins.remove(&node),
                     other => {
