@@ -60,7 +60,9 @@ mod waking;
 mod writes;
 
 use biplane_vsr::{self as vsr, TransferNotice};
-use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed};
+use biplane_wire::{
+    Op, Operation, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
+};
 
 pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::LagStatus;
@@ -72,7 +74,7 @@ use crate::clients::write_queues::WriteQueues;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, SERVER_REQUEST_TOKEN};
+use crate::format::own_request::{self, SERVER_REQUEST_TOKEN};
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
 use crate::log::commit::CommitAction;
@@ -459,13 +461,10 @@ impl Group {
                     .on_undeferred_op(applied.new_bytes, part, cx.now);
             }
             self.clients.on_applied(&header, &applied, part, cx);
-            if header.client().0 == AUTO_COMMIT_CLIENT
-                && let Some(next) = self.clients.next_auto_commit(&header, part)
-            {
-                // This fails only if this node no longer leads. The offset is then lost, like any
-                // other that did not commit.
+            if self.clients.has_auto_commits() && header.operation() != Operation::SendMessages {
                 let may_propose = self.purge.allows_offsets(part);
-                let _ = self.clients.auto_commit(next, may_propose, part, cx);
+                self.clients
+                    .continue_auto_commits(&header, may_propose, part, cx);
             }
         }
     }

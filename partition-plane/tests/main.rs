@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary.
 
+mod auto_commits;
 mod catching_up;
 mod checkpoints;
 mod clocks;

@@ -15,6 +15,7 @@ use biplane_wire::{
     FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader, prefetch,
 };
 
+use self::auto_commit::AutoCommit;
 pub(crate) use self::replies::reject;
 use self::replies::{reject_as_uncertain, replica_fields};
 use super::confirmations::{AwaitedWrite, PendingReplies, PendingReply};
@@ -75,6 +76,8 @@ struct Admitted {
     header: RoutedRequestHeader,
     /// The hash of the request's body. `None` if an earlier login has used its number.
     first_content: Option<ContentDigest>,
+    /// The key whose consumer offset the request lowers or deletes.
+    rewinds: Option<ConsumerKey>,
 }
 
 /// The admitted requests and the unsent replies of one group.
@@ -84,8 +87,7 @@ pub(crate) struct Clients {
     /// The number of admitted requests of each [`WriteKind`].
     admitted_counts: [usize; 2],
     pub(crate) pending_replies: PendingReplies,
-    /// The keys with an auto-commit in flight, each with the newest offset to store after it.
-    auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
+    auto_commits: BTreeMap<ConsumerKey, AutoCommit>,
     /// Decides when to seal the active segment early.
     rolls: RollState,
 }
@@ -213,6 +215,7 @@ impl Clients {
                     reject(token, &header, status::CANNOT_ENCRYPT, part, cx);
                     return Submitted::Answered;
                 };
+                let rewinds = auto_commit::rewound_key(&request, &part.state.offsets);
                 let preceded = match header.operation() {
                     Operation::SendMessages => {
                         self.rolls.roll_before_batch(request.body().len(), part, cx)
@@ -228,6 +231,7 @@ impl Clients {
                             token,
                             header,
                             first_content: (!is_used).then_some(fingerprint.content),
+                            rewinds,
                         });
                     }
                     Err(status) => reject(token, &header, status, part, cx),

@@ -227,7 +227,8 @@ impl LogState {
             {
                 return Ok(());
             }
-            let is_known = self.offsets.is_stored(request.key);
+            let is_known =
+                self.offsets.is_stored(request.key) || self.offsets.visible(request.key).is_some();
             return is_known.then_some(()).ok_or(status::OFFSET_NOT_FOUND);
         };
         // A consumer offset may not lie beyond the committed messages.
