@@ -83,6 +83,7 @@ mod memory_disk;
 mod path;
 mod record;
 mod recovery;
+mod reference;
 pub mod retry;
 mod scan;
 mod snapshot_file;
@@ -109,6 +110,7 @@ pub use record::{LogScope, RecordForm};
 pub use recovery::{
     Damage, Entry, OpenError, Recovered, TORN_TAIL_BYTES_MAX, TornTail, recover, recover_witnessed,
 };
+pub use reference::{BodyLocation, Reference};
 pub use scan::read_around_damage;
 pub use snapshot_file::{
     Pairing, PairingError, SnapshotFile, SnapshotFileError, check_pairing, open_snapshot,

@@ -97,7 +97,7 @@ fn seal_chunk(hash: u64) -> Chunk {
     Chunk::Bytes(Arc::from(hash.to_le_bytes().as_slice()))
 }
 
-fn frame_hash(message: &Message) -> u64 {
+pub(crate) fn frame_hash(message: &Message) -> u64 {
     let mut hasher = Xxh3::new();
     for slice in message.slices() {
         hasher.update(slice);

@@ -30,6 +30,7 @@ use self::classifier::{classify, highest_possible_op};
 use self::decision::{TailRule, cut_torn_tail};
 use crate::disk::{DiskError, DiskView};
 use crate::path::DiskPath;
+use crate::reference::{self, Reference, Resolved};
 use crate::scan::{ScanError, ScannedRange, Scanner};
 use crate::wal_config::WalConfig;
 
@@ -121,6 +122,10 @@ pub struct Recovered {
     /// One entry per op at or above the floor, ascending. An op above the floor that is not
     /// named was never durable here.
     pub entries: Vec<Entry>,
+    /// The intact records at or above the floor whose bodies are in other files.
+    pub references: Vec<Reference>,
+    /// Such records whose bodies are missing or do not verify. Their ops are damaged.
+    pub damaged_references: Vec<Reference>,
     /// The damaged ranges in file order, including those of ops below the floor.
     pub damage: Vec<Damage>,
     /// What was cut off at the end.
@@ -146,6 +151,8 @@ pub(crate) struct Layout {
     /// Ranges of unknown content. A later scan might attribute them to other ops, so the log
     /// replaces them with damage markers when it opens.
     pub(crate) garbage: Vec<Garbage>,
+    /// The position of each reference, and the size of the prepare that it stands for.
+    pub(crate) reference_sizes: Vec<(u64, usize)>,
     /// Set if the log has a witness.
     pub(crate) witness_update: Option<WitnessUpdate>,
 }
@@ -265,7 +272,8 @@ pub fn recover(config: &WalConfig, view: &dyn DiskView, floor: Op) -> Result<Rec
     let mut found = scanner.walk(false).map_err(failed)?;
     let rule = TailRule::CutWithEvidence;
     let kept_len = cut_torn_tail(rule, &mut scanner, &mut found, file_len).map_err(failed)?;
-    conclude(path, found, floor, length, kept_len)
+    let references = reference::resolve(&mut found, floor, path, view)?;
+    conclude(path, (found, references), floor, length, kept_len)
 }
 
 fn failure(path: &DiskPath, error: ScanError) -> OpenError {
@@ -281,7 +289,7 @@ fn failure(path: &DiskPath, error: ScanError) -> OpenError {
 /// Builds the result for a file of `length` bytes. `found` covers its first `kept_len` bytes.
 fn conclude(
     path: &DiskPath,
-    found: Vec<ScannedRange>,
+    (found, references): (Vec<ScannedRange>, Resolved),
     floor: Op,
     length: Option<u64>,
     kept_len: u64,
@@ -296,5 +304,8 @@ fn conclude(
         len: len - kept_len,
     });
     recovered.layout.file_len = kept_len;
+    recovered.layout.reference_sizes = references.sizes;
+    recovered.references = references.intact;
+    recovered.damaged_references = references.damaged;
     Ok(recovered)
 }

@@ -95,6 +95,16 @@ pub fn read_around_damage(
     view.len(path)?.map(read).transpose()
 }
 
+/// Fills `buf` from `offset` of a file that is long enough, like [`read_around_damage`].
+pub(crate) fn read_range_around_damage(
+    view: &dyn DiskView,
+    path: &DiskPath,
+    offset: u64,
+    buf: &mut [u8],
+) -> Result<(), DiskError> {
+    Reader::new(view, path, offset + buf.len() as u64).read_exact(offset, buf)
+}
+
 /// Walks one file. The findings are contiguous and cover it.
 pub(crate) struct Scanner<'a> {
     reader: Reader<'a>,

@@ -22,6 +22,7 @@ mod capacity;
 mod file;
 mod in_flight;
 mod invariants;
+mod references;
 mod witness;
 mod work;
 
@@ -32,6 +33,7 @@ use thiserror::Error;
 
 use self::file::{Content, File, Placed, Slot, Stored};
 use self::in_flight::{AfterRewrite, InFlight, Step};
+use self::references::PendingReference;
 use self::witness::Witness;
 use self::work::Job;
 use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest, QueueId};
@@ -107,6 +109,10 @@ pub struct Wal {
     slots: BTreeMap<u64, Slot>,
     file: File,
     jobs: VecDeque<Job>,
+    /// The appends among the jobs that become references, in the same order.
+    pending_references: VecDeque<PendingReference>,
+    /// The calls of [`Wal::inline`] that are not done.
+    inlinings: u32,
     in_flight: Option<InFlight>,
     /// Which request of that work the disk has.
     step: Step,
@@ -143,6 +149,8 @@ impl Wal {
             slots: BTreeMap::new(),
             file: File::from_layout(&recovered.layout),
             jobs: Job::at_open(recovered),
+            pending_references: VecDeque::new(),
+            inlinings: 0,
             in_flight: None,
             space_wait: None,
             floor: recovered.floor.0.saturating_sub(1),
@@ -462,7 +470,7 @@ impl Wal {
             | InFlight::Sync
             | InFlight::Witness => {}
             InFlight::Append { written, len } => {
-                self.file.len += len;
+                self.file.extend(&written);
                 self.pending_bytes -= len;
                 self.record_places(&written, Some(out));
             }
@@ -470,11 +478,11 @@ impl Wal {
                 self.file.cut(len);
                 out.extend(then);
             }
-            InFlight::Rewrite { written, len, then } => {
-                self.file.replaced(len);
+            InFlight::Rewrite { written, then } => {
+                self.file.replaced(&written);
                 self.record_places(&written, None);
                 match then {
-                    AfterRewrite::Nothing => {}
+                    AfterRewrite::Nothing | AfterRewrite::Inlined => {}
                     AfterRewrite::Report(event) => out.push(event),
                     AfterRewrite::Replaced { op, append_id, len } => {
                         self.pending_bytes -= len;

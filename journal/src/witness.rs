@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::disk::Chunk;
 use crate::path::DiskPath;
 use crate::record::LogScope;
+use crate::reference;
 
 /// Ending of the name of every witness.
 pub const WITNESS_SUFFIX: &str = ".witness";
@@ -62,7 +63,7 @@ impl Row {
         let frame = prepare.map(|prepare| prepare.header::<PrepareHeader>().frame);
         Self {
             op,
-            identity: frame.map_or(Checksum::ZERO, |frame| frame.checksum()),
+            identity: prepare.map_or(Checksum::ZERO, reference::identity),
             end,
             view: frame.map_or(VIEW_UNKNOWN, |frame| frame.view()),
         }

@@ -13,6 +13,7 @@ mod paired;
 mod recovery_decisions;
 mod recovery_table;
 mod redo_damage;
+mod references;
 mod snapshot;
 mod superblock_copies;
 mod support;

@@ -9,6 +9,7 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::decision::hidden_records;
 use super::{Damage, Dead, Entry, FileRange, Garbage, Layout, Recovered};
+use crate::reference;
 use crate::scan::{Finding, ScannedRange};
 
 /// The largest distance between two ops of one log. More records would not fit in a file.
@@ -75,7 +76,7 @@ impl Classifier {
             Finding::Intact(message) => {
                 let header = *message.header::<PrepareHeader>();
                 self.commit_max = self.commit_max.max(header.commit().0);
-                (header.op(), header.frame.checksum(), Some(message))
+                (header.op(), reference::identity(&message), Some(message))
             }
             Finding::BodyDamaged {
                 op,
@@ -194,6 +195,8 @@ impl Classifier {
         Recovered {
             existed: true,
             entries,
+            references: Vec::new(),
+            damaged_references: Vec::new(),
             damage: self.damage,
             torn: None,
             chain_breaks,

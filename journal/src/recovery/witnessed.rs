@@ -24,6 +24,7 @@ use super::{OpenError, Recovered, conclude, failure};
 use crate::disk::{Chunk, DiskError, DiskView};
 use crate::path::DiskPath;
 use crate::record::{RecordForm, is_damage_marker};
+use crate::reference;
 use crate::scan::{Finding, ScanError, ScannedRange, Scanner, read_around_damage};
 use crate::wal_config::WalConfig;
 use crate::witness::{self, OFFSET_UNKNOWN, Row, Witnessing};
@@ -109,7 +110,7 @@ pub fn recover_witnessed(
     let row =
         |each: &ScannedRange| intact(each).map(|it| Row::new(op_of(it), Some(it), each.end()));
     let scanned: Vec<Row> = found.iter().filter_map(row).collect();
-    let witness_update = WitnessUpdate {
+    let mut witness_update = WitnessUpdate {
         witnessing,
         exists: stored.is_some(),
         is_current: rows.iter().copied().eq(scanned.iter().copied().map(Some)),
@@ -118,7 +119,9 @@ pub fn recover_witnessed(
         quarantined,
     };
     found.extend(missing);
-    let mut recovered = conclude(path, found, floor, length, kept_len)?;
+    let references = reference::resolve(&mut found, floor, path, view)?;
+    witness_update.is_damaged |= !references.damaged.is_empty();
+    let mut recovered = conclude(path, (found, references), floor, length, kept_len)?;
     recovered.layout.witness_update = Some(witness_update);
     Ok(recovered)
 }
@@ -178,7 +181,7 @@ impl WitnessedRecords {
 
     /// The row that names this very prepare.
     fn row_of(&self, prepare: &Message) -> Option<&Row> {
-        let identity = prepare.header::<PrepareHeader>().frame.checksum();
+        let identity = reference::identity(prepare);
         let (row, _) = self.rows_by_op.get(&op_of(prepare))?;
         (row.identity == identity).then_some(row)
     }

@@ -16,7 +16,7 @@ impl Wal {
     /// Bytes of records that can still be appended before the log is full.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
-        let used = self.file.len.saturating_add(self.pending_bytes);
+        let used = self.file_len().saturating_add(self.pending_bytes);
         self.config.bytes_max.saturating_sub(used)
     }
 
@@ -27,10 +27,11 @@ impl Wal {
         self.space_wait.as_ref().map(|waiting| &waiting.error)
     }
 
-    /// Length of the file in bytes, without what is in flight.
+    /// Length of the file in bytes, without what is in flight. A reference counts with the prepare
+    /// that it stands for, because that stays in memory, and may have to be inlined.
     #[must_use]
     pub fn file_len(&self) -> u64 {
-        self.file.len
+        self.file.bytes_before(self.file.len)
     }
 
     /// About how many bytes the records below `op` have, whose prepares stay in memory until they
@@ -40,7 +41,8 @@ impl Wal {
         let offset_from = |op| {
             let first = self.slots.range(op..).next();
             let place = first.and_then(|(_, slot)| slot.place);
-            place.map_or(self.file.len, |place| place.offset)
+            let offset = place.map_or(self.file.len, |place| place.offset);
+            self.file.bytes_before(offset)
         };
         offset_from(op.0).saturating_sub(offset_from(0))
     }

@@ -15,6 +15,8 @@ pub(super) enum Content {
     Prepare {
         message: Message,
         checksum: Checksum,
+        /// What the file has in place of the prepare, if its body is in another file.
+        reference: Option<Message>,
     },
     /// Found unreadable; the file holds damage or a marker for it.
     Damaged,
@@ -23,7 +25,36 @@ pub(super) enum Content {
 impl Content {
     pub(super) fn of(message: Message) -> Self {
         let checksum = message.header::<PrepareHeader>().frame.checksum();
-        Self::Prepare { message, checksum }
+        Self::Prepare {
+            message,
+            checksum,
+            reference: None,
+        }
+    }
+
+    /// Returns the same content, to be written as this reference, or whole if there is none.
+    pub(super) fn with_reference(&self, record: Option<Message>) -> Self {
+        let mut content = self.clone();
+        content.set_reference(record);
+        content
+    }
+
+    fn set_reference(&mut self, record: Option<Message>) {
+        if let Self::Prepare { reference, .. } = self {
+            *reference = record;
+        }
+    }
+
+    fn reference(&self) -> Option<&Message> {
+        match self {
+            Self::Prepare { reference, .. } => reference.as_ref(),
+            Self::Damaged => None,
+        }
+    }
+
+    /// Returns the frame that the file has, unless that is a damage marker.
+    pub(super) fn record(&self) -> Option<&Message> {
+        self.reference().or(self.message())
     }
 
     pub(super) fn message(&self) -> Option<&Message> {
@@ -107,6 +138,8 @@ impl Slot {
     pub(super) fn record_place(&mut self, written: &Stored) -> Option<Placed> {
         if self.append_id == written.append_id {
             self.place = Some(written.place);
+            self.content
+                .set_reference(written.content.reference().cloned());
             let displaced = self.previous.take().map(|previous| previous.place);
             return Some(Placed { displaced });
         }
@@ -114,6 +147,9 @@ impl Slot {
             && previous.append_id == written.append_id
         {
             previous.place = written.place;
+            previous
+                .content
+                .set_reference(written.content.reference().cloned());
             return Some(Placed { displaced: None });
         }
         if self.place.is_some() || written.append_id < self.first_append_id {
@@ -173,18 +209,59 @@ pub(super) struct File {
     pub(super) len: u64,
     /// The records that were truncated, replaced or drained, by op.
     dead: BTreeMap<u64, Vec<FileRange>>,
+    /// The position of each reference, ascending, with the total size of the prepares that it and
+    /// the earlier ones stand for.
+    references: Vec<(u64, u64)>,
 }
 
 impl File {
     pub(super) fn from_layout(layout: &Layout) -> Self {
         let mut file = Self {
             len: layout.file_len,
-            dead: BTreeMap::new(),
+            ..Self::default()
         };
+        for (offset, size) in &layout.reference_sizes {
+            file.add_reference(*offset, *size);
+        }
         for dead in &layout.dead {
             file.mark_dead(dead.op, dead.place);
         }
         file
+    }
+
+    /// Records that these records now end the file.
+    pub(super) fn extend(&mut self, written: &[(u64, Stored)]) {
+        for (_, Stored { content, place, .. }) in written {
+            if let Some(prepare) = content.reference().and(content.message()) {
+                self.add_reference(place.offset, prepare.size());
+            }
+            self.len = place.end();
+        }
+    }
+
+    /// Records that the newest reference is at `offset`, and stands for a prepare of `size` bytes.
+    fn add_reference(&mut self, offset: u64, size: usize) {
+        let earlier = self.references.last().map_or(0, |(_, total)| *total);
+        self.references.push((offset, earlier + size as u64));
+    }
+
+    /// Returns the bytes before `offset`, with the prepares that references there stand for.
+    pub(super) fn bytes_before(&self, offset: u64) -> u64 {
+        let count = self.references.partition_point(|(at, _)| *at < offset);
+        offset
+            + self.references[..count]
+                .last()
+                .map_or(0, |(_, total)| *total)
+    }
+
+    fn bytes_of(&self, place: FileRange) -> u64 {
+        self.bytes_before(place.end()) - self.bytes_before(place.offset)
+    }
+
+    /// Whether the record of any slot is a reference.
+    pub(super) fn has_live_references(&self, slots: &BTreeMap<u64, Slot>) -> bool {
+        let mut places = slots.values().filter_map(Slot::place_in_file);
+        places.any(|place| self.bytes_of(place) > place.len)
     }
 
     pub(super) fn mark_dead(&mut self, op: u64, place: FileRange) {
@@ -206,16 +283,17 @@ impl File {
     /// The file was shortened.
     pub(super) fn cut(&mut self, len: u64) {
         self.len = len;
+        self.references.retain(|(offset, _)| *offset < len);
         self.dead.retain(|_, places| {
             places.retain(|place| place.offset < len);
             !places.is_empty()
         });
     }
 
-    /// The file was replaced by one of `len` bytes without dead records.
-    pub(super) fn replaced(&mut self, len: u64) {
-        self.len = len;
-        self.dead.clear();
+    /// The file was replaced by one with only these records.
+    pub(super) fn replaced(&mut self, written: &[(u64, Stored)]) {
+        *self = Self::default();
+        self.extend(written);
     }
 
     /// Returns how to remove the dead records of the ops from `from` on, so that no restart finds
@@ -242,8 +320,8 @@ impl File {
     /// Bytes of the file that hold nothing a reader needs.
     pub(super) fn dead_bytes(&self, slots: &BTreeMap<u64, Slot>) -> u64 {
         let places = slots.values().filter_map(Slot::place_in_file);
-        let live: u64 = places.map(|place| place.len).sum();
-        self.len.saturating_sub(live)
+        let live: u64 = places.map(|place| self.bytes_of(place)).sum();
+        self.bytes_before(self.len).saturating_sub(live)
     }
 
     pub(super) fn check_invariants(&self, slots: &BTreeMap<u64, Slot>) {

@@ -28,6 +28,7 @@ pub(super) enum InFlight {
     Witness,
     Append {
         written: Vec<(u64, Stored)>,
+        /// What these appends count in the log's pending bytes.
         len: u64,
     },
     Cut {
@@ -36,7 +37,6 @@ pub(super) enum InFlight {
     },
     Rewrite {
         written: Vec<(u64, Stored)>,
-        len: u64,
         then: AfterRewrite,
     },
 }
@@ -46,6 +46,8 @@ pub(super) enum InFlight {
 pub(super) enum AfterRewrite {
     /// The rewrite only removed damage or garbage, so there is nothing to report.
     Nothing,
+    /// The rewrite has replaced all references by their prepares.
+    Inlined,
     /// Report this to the owner.
     Report(WalOutput),
     /// This append, of a record of `len` bytes, has replaced an earlier record of its op.

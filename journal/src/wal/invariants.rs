@@ -40,7 +40,7 @@ impl Wal {
                 "pending bytes are those of waiting appends"
             );
             assert!(
-                self.in_flight.is_some() || self.jobs.is_empty(),
+                self.in_flight.is_some() || self.jobs.is_empty() || self.awaits_body(),
                 "nothing waits for nothing"
             );
         }

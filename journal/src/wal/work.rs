@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use biplane_wire::{HEADER_SIZE, Message, Op};
 
-use super::file::{Content, Stored, Truncation};
+use super::file::{Slot, Stored, Truncation};
 use super::in_flight::{AfterRewrite, InFlight, Step};
 use super::witness::Witness;
 use super::{SpaceWait, Wal, WalOutput};
@@ -42,6 +42,10 @@ pub(super) enum Job {
         append_id: u64,
         len: u64,
     },
+    /// Replace the references by their prepares.
+    Inline,
+    /// The work of one [`Wal::inline`] ends here.
+    Inlined,
     Truncate {
         from: u64,
     },
@@ -82,7 +86,7 @@ impl Job {
 impl Wal {
     /// Starts the next job when nothing is in flight. Jobs that need no disk are done at once.
     pub(super) fn pump(&mut self, out: &mut Vec<WalOutput>) {
-        while self.in_flight.is_none() && !self.halted {
+        while self.in_flight.is_none() && !self.halted && !self.awaits_body() {
             let Some(job) = self.jobs.pop_front() else {
                 return;
             };
@@ -99,9 +103,15 @@ impl Wal {
                 Job::Cut { len } => self.cut(len, None, out),
                 Job::Rewrite => self.rewrite(AfterRewrite::Nothing, out),
                 Job::Append { op, append_id, len } if self.replaces(op, append_id) => {
+                    self.take_reference(append_id);
                     self.rewrite(AfterRewrite::Replaced { op, append_id, len }, out);
                 }
                 Job::Append { op, append_id, len } => self.write_batch(op, append_id, len, out),
+                Job::Inline if self.file.has_live_references(&self.slots) => {
+                    self.rewrite(AfterRewrite::Inlined, out);
+                }
+                Job::Inline => {}
+                Job::Inlined => self.inlinings -= 1,
                 Job::Truncate { from } => self.start_truncate(from, out),
                 Job::Drain {
                     checkpoint,
@@ -142,15 +152,14 @@ impl Wal {
     #[must_use]
     pub fn is_outdated(&self, op: Op) -> bool {
         let slot = self.slots.get(&op.0);
-        let Some(in_flight) = &self.in_flight else {
-            return false;
-        };
-        if slot.is_some_and(|slot| slot.place.is_some()) {
+        if self.in_flight.is_none() && !self.awaits_body()
+            || slot.is_some_and(|slot| slot.place.is_some())
+        {
             return false;
         }
         let append_id = slot.map(|slot| slot.append_id);
-        let is_on_its_way = match in_flight {
-            InFlight::Append { written, .. } | InFlight::Rewrite { written, .. } => written
+        let is_on_its_way = match &self.in_flight {
+            Some(InFlight::Append { written, .. } | InFlight::Rewrite { written, .. }) => written
                 .iter()
                 .any(|(at, stored)| *at == op.0 && Some(stored.append_id) != append_id),
             _ => false,
@@ -164,19 +173,25 @@ impl Wal {
     fn write_batch(&mut self, op: u64, append_id: u64, len: u64, out: &mut Vec<WalOutput>) {
         let mut written = Vec::new();
         let mut batch_len = 0;
+        let mut offset = self.file.len;
         let mut next = Some((op, append_id, len));
         while let Some((op, append_id, len)) = next {
+            let reference = self.take_reference(append_id);
             let slot = self
                 .slots
                 .get(&op)
                 .filter(|slot| slot.append_id == append_id);
             // An append that was truncated or replaced while it waited is not written at all.
-            if let Some(message) = slot.and_then(|slot| slot.content.message()) {
+            if let Some(Slot { content, .. }) = slot
+                && let Some(message) = content.message()
+            {
+                let record = reference.as_ref().unwrap_or(message);
                 let place = FileRange {
-                    offset: self.file.len + batch_len,
-                    len,
+                    offset,
+                    len: self.config.form.record_len(record.size()),
                 };
-                let content = Content::of(message.clone());
+                offset = place.end();
+                let content = content.with_reference(reference);
                 written.push((
                     op,
                     Stored {
@@ -192,7 +207,8 @@ impl Wal {
             next = match self.jobs.front() {
                 Some(&Job::Append { op, append_id, len })
                     if batch_len + len <= self.config.batch_bytes_max
-                        && !self.replaces(op, append_id) =>
+                        && !self.replaces(op, append_id)
+                        && !self.awaits_body() =>
                 {
                     self.jobs.pop_front();
                     Some((op, append_id, len))
@@ -228,7 +244,7 @@ impl Wal {
     fn rewritten(&self, then: AfterRewrite) -> InFlight {
         let replacing = match then {
             AfterRewrite::Replaced { append_id, .. } => Some(append_id),
-            AfterRewrite::Nothing | AfterRewrite::Report(_) => None,
+            AfterRewrite::Nothing | AfterRewrite::Inlined | AfterRewrite::Report(_) => None,
         };
         let mut written = Vec::new();
         let mut file_len = 0;
@@ -241,7 +257,11 @@ impl Wal {
             let Some((content, append_id)) = stored else {
                 continue;
             };
-            let size = content.message().map_or(HEADER_SIZE, Message::size);
+            let content = match then {
+                AfterRewrite::Inlined => content.with_reference(None),
+                _ => content.clone(),
+            };
+            let size = content.record().map_or(HEADER_SIZE, Message::size);
             let place = FileRange {
                 offset: file_len,
                 len: self.config.form.record_len(size),
@@ -250,17 +270,13 @@ impl Wal {
             written.push((
                 op,
                 Stored {
-                    content: content.clone(),
+                    content,
                     append_id,
                     place,
                 },
             ));
         }
-        InFlight::Rewrite {
-            written,
-            len: file_len,
-            then,
-        }
+        InFlight::Rewrite { written, then }
     }
 
     fn submit(&mut self, work: InFlight, out: &mut Vec<WalOutput>) {
@@ -361,7 +377,7 @@ impl Wal {
         let (form, scope) = (self.config.form, self.config.scope);
         let mut data = Vec::new();
         for (op, stored) in written {
-            match stored.content.message() {
+            match stored.content.record() {
                 Some(message) => form.encode(message, &mut data),
                 None => form.encode_marker(scope, Op(*op), &mut data),
             }
