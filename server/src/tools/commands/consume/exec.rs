@@ -151,9 +151,10 @@ pub(super) fn run(
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
     deadline::ask_for_grace("the command still runs, and its message will come again".into());
     let explain = |error| topic_address.explain(error, "read");
+    let mut last_batch_at = Instant::now();
     while worker.left > 0 && !worker.is_stopped() {
         // This comes before the fetch, during which the lease of a killed worker may expire.
-        let is_last = !args.follow && !worker.sees_lease();
+        let is_last = !args.follow && !worker.may_be_leased(last_batch_at.elapsed());
         let count = worker.left.min(args.batch.min(COUNT_MAX).into());
         let fetch = format!("fetch?wait={WAIT_SECONDS}&lease={LEASE_SECONDS}&count={count}");
         let batch: Batch = match worker.post(&fetch) {
@@ -175,6 +176,7 @@ pub(super) fn run(
         };
         if !batch.messages.is_empty() {
             worker.work_on(&batch)?;
+            last_batch_at = Instant::now();
         } else if is_last {
             break;
         }
@@ -190,12 +192,15 @@ impl Worker<'_> {
         self.is_stopped.load(Ordering::Relaxed) || deadline::has_passed()
     }
 
-    /// Whether another worker has messages, which it may leave unhandled.
-    fn sees_lease(&self) -> bool {
+    /// Whether another worker may have messages, which it may leave unhandled. A node that does not
+    /// answer may have such a lease, until this worker has been `idle` for the time of one.
+    fn may_be_leased(&self, idle: Duration) -> bool {
         let lists = self
             .cluster
             .get_from_all(&format!("{}/leases", self.group_path));
+        let is_complete = lists.len() == self.cluster.list().nodes.len();
         lists.iter().any(|list| list["leases"].get(0).is_some())
+            || !is_complete && idle.as_secs() < LEASE_SECONDS
     }
 
     /// Makes a request of the group, through a failover. Each of them may be repeated.
