@@ -271,6 +271,13 @@ impl Repair {
             None | Some(vsr::Ingest::Ignored(vsr::IngestRefusal::OutOfScope)) => {
                 Ingested::OutOfReach
             }
+            // A forced leader that has lost the record of its applied op names no parent. Only its
+            // state shows whether this replica's log is the same.
+            Some(vsr::Ingest::Ignored(vsr::IngestRefusal::Unchained))
+                if header.parent().is_zero() && op == part.replica.commit_min().next() =>
+            {
+                return (!transfer.is_active()).then_some(Escalation::Transfer(from));
+            }
             Some(vsr::Ingest::Ignored(reason)) => {
                 tracing::debug!(group = %part.id(), %op, ?reason, "repair");
                 return divergence::in_repair(from, header, part).map(Escalation::Diverged);
