@@ -50,6 +50,7 @@ mod disk;
 pub(crate) mod export;
 mod memory;
 mod open;
+mod placement;
 mod position;
 pub(crate) mod preconditions;
 mod prefetch;
@@ -320,6 +321,7 @@ impl Group {
             self.advance_log(cx);
             self.remove_segments(cx);
         }
+        self.advance_placement(cx);
         self.split_at_gap_batches(cx);
     }
 
@@ -388,8 +390,8 @@ impl Group {
         let storage = &mut self.storage;
         match output {
             vsr::Output::Send { to, message } => cx.send(&part.spec, to, message),
-            vsr::Output::Append { prepare } => storage.log.append(prepare, part, cx),
-            vsr::Output::Truncate { from } => storage.log.truncate(from, part, cx),
+            vsr::Output::Append { prepare } => self.append(prepare, cx),
+            vsr::Output::Truncate { from } => storage.truncate_log(from, part, cx),
             vsr::Output::PersistView {
                 view,
                 log_view,

@@ -239,6 +239,7 @@ mod log {
     pub(crate) mod message_status;
     pub(crate) mod partition;
     pub(crate) mod receipts;
+    pub(crate) mod references;
     pub(crate) mod resident;
     pub(crate) mod stamp_times;
     pub(crate) mod state;

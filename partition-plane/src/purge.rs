@@ -77,7 +77,7 @@ enum Stage {
     /// The superblock is being written with the start as its offset frontier.
     ResettingFrontier(PurgeTarget),
     /// The purge waits until the prepare log on disk has dropped a replaced record at the purge's
-    /// op. A restart would take that record for the applied one.
+    /// op, which a restart would take for the applied one, and its references from that op on.
     AwaitingLog(PurgeTarget),
     /// The old files are being removed, and the empty segment created.
     ReplacingFiles(PurgeTarget, IoSequence),
@@ -226,7 +226,7 @@ impl Purge {
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
         match self.stage {
-            Stage::AwaitingLog(target) => return self.empty(target, part, storage),
+            Stage::AwaitingLog(target) => return self.empty(target, part, storage, cx),
             Stage::ResettingFrontier(_)
             | Stage::ReplacingFiles(..)
             | Stage::LoweringGeneration(_) => self.retry(cx),
@@ -345,7 +345,7 @@ impl Purge {
         part.state.withheld_acks.withhold(WithholdReason::Purge);
         storage.superblock.write(target.start, part, cx);
         let is_durable = storage.superblock.is_idle();
-        is_durable.then(|| self.on_frontier(target.start, part, storage))?
+        is_durable.then(|| self.on_frontier(target.start, part, storage, cx))?
     }
 
     /// Continues the purge once the superblock durably has `frontier`.
@@ -354,10 +354,11 @@ impl Purge {
         frontier: u64,
         part: &mut Partition,
         storage: &mut Storage,
+        cx: &mut Context,
     ) -> Option<PurgeEvent> {
         match self.stage {
             Stage::ResettingFrontier(target) if frontier == target.start => {
-                self.empty(target, part, storage)
+                self.empty(target, part, storage, cx)
             }
             _ => None,
         }
@@ -369,8 +370,14 @@ impl Purge {
         mut target: PurgeTarget,
         part: &mut Partition,
         storage: &mut Storage,
+        cx: &mut Context,
     ) -> Option<PurgeEvent> {
-        if !storage.log.may_restart_at(target.op) {
+        // A restart follows no reference below the purge's op.
+        let is_referenced = part.references.ops().any(|op| op >= target.op);
+        if is_referenced {
+            storage.log.inline(part, cx);
+        }
+        if is_referenced || !storage.log.may_restart_at(target.op) {
             self.stage = Stage::AwaitingLog(target);
             return None;
         }
@@ -527,7 +534,7 @@ mod tests {
         let Some(PurgeEvent::Due(target)) = purge.tick(&mut part, &mut storage, &mut cx) else {
             panic!("a marker that was reached is due");
         };
-        let event = purge.empty(target, &mut part, &mut storage);
+        let event = purge.empty(target, &mut part, &mut storage, &mut cx);
         assert_eq!(event, Some(PurgeEvent::Emptied));
         assert_eq!((part.state.committed_next, purge.applied()), (0, 0));
         purge.retry(&mut cx);

@@ -381,12 +381,23 @@ impl Folder<'_> {
     /// synced segments. Whatever a power cut left of those messages in the last segment is written
     /// again. A damaged record counts as present, because it is repaired before any later op is
     /// applied.
-    fn written_again_from(&self, found: &Recovered) -> Option<u64> {
-        let prepares = found.log.prepares_above(found.applied_op());
-        let first = prepares
-            .take_while(|prepare| Marker::purge_generation(prepare).is_none())
-            .find_map(BatchHeader::of_prepare);
-        first.map(|batch| batch.base_offset)
+    ///
+    /// If the log has no such message, that is the end of the checkpoint's messages: all that
+    /// follows is a placed batch that was never acknowledged. The checkpoint's own batch gives that
+    /// end, or else the segment manifest, if it `has_newest_end`.
+    fn written_again_from(&self, has_newest_end: bool, found: &Recovered) -> Option<u64> {
+        for prepare in found.log.prepares_above(found.applied_op()) {
+            if Marker::purge_generation(prepare).is_some() {
+                break;
+            } else if let Some(batch) = BatchHeader::of_prepare(prepare) {
+                return Some(batch.base_offset);
+            }
+        }
+        let checkpoint = found.log.prepare_at(found.applied_op());
+        match checkpoint.and_then(BatchHeader::of_prepare) {
+            Some(batch) => Some(batch.meta().next_offset()),
+            None => (has_newest_end && found.log.exists()).then_some(found.manifest.synced.next),
+        }
     }
 
     /// Returns the result for a folder that is too damaged to use. Only a replica with peers can

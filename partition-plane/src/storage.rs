@@ -16,6 +16,7 @@ mod early_sync;
 pub(crate) mod flush;
 mod offsets;
 pub(crate) mod opening;
+pub(crate) mod placement;
 mod preallocation;
 mod receipts;
 pub(crate) mod retention;
@@ -34,6 +35,7 @@ use self::checkpoints::Checkpoints;
 use self::deferral::DeferredOps;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
+use self::placement::Tail;
 use self::preallocation::Preallocation;
 use self::receipts::ReceiptWriter;
 use self::retention::Retention;
@@ -58,6 +60,8 @@ pub(crate) struct Storage {
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
+    /// The batches that are in the active segment before their flush.
+    pub(crate) tail: Tail,
     pub(crate) deferred: DeferredOps,
     /// Measures whether the partition writes little enough to use the tail log.
     pub(crate) traffic: Traffic,
@@ -91,6 +95,7 @@ impl Storage {
             superblock,
             log,
             flusher: Flusher::default(),
+            tail: Tail::default(),
             deferred: DeferredOps::default(),
             traffic: Traffic::default(),
             tail_records: TailRecords::default(),
@@ -113,6 +118,7 @@ impl Storage {
             superblock,
             log,
             flusher,
+            tail,
             deferred,
             checkpoints,
             syncer,
@@ -134,7 +140,7 @@ impl Storage {
         } else {
             checkpoints.wake(part, flusher.since().is_some())
         };
-        let retries = superblock.wake().min(log.wake());
+        let retries = superblock.wake().min(log.wake()).min(tail.wake());
         let timers = syncer.wake().min(retention.wake());
         retries
             .min(timers)
@@ -147,6 +153,7 @@ impl Storage {
     /// Whether no removal and no write of a segment, consumer offset or checkpoint is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         !self.flusher.is_busy()
+            && self.tail.is_idle()
             && self.offsets.is_idle()
             && self.checkpoints.is_idle()
             && !self.is_removing()
@@ -165,6 +172,7 @@ impl Storage {
     pub(crate) fn is_flushed(&self, part: &Partition) -> bool {
         self.is_written(part)
             && self.tail_records.is_empty()
+            && !self.log.blocks_stop()
             && !self.checkpoints.needs_stop_entry()
             && !self.is_removing()
             && self.receipts == ReceiptWriter::Idle
@@ -211,12 +219,14 @@ impl Storage {
         cx.disk.pace == DiskPace::Stalled
             || !self.deferred.is_waiting() && self.must_spare_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
+            || self.tail.failures() >= FAILURES_MAX
     }
 
     /// Prepares for a stop: the log above the checkpoint and the receipts exist only in memory, and
     /// are saved once all messages are written.
     pub(crate) fn begin_stop(&mut self) {
         self.checkpoints.begin_stop();
+        self.log.begin_stop();
         self.receipts = ReceiptWriter::Due;
     }
 
@@ -345,6 +355,7 @@ impl Storage {
     /// Schedules the sync and the checkpoint after a completed flush. Messages that a log still has
     /// do not count as write backlog.
     pub(crate) fn on_flushed(&mut self, written: Unsynced, part: &mut Partition, cx: &mut Context) {
+        self.tail.trim(part);
         if self.deferred.has_all(part) {
             self.syncer.on_written(None, part, cx)
         } else {
@@ -445,7 +456,11 @@ impl Storage {
     ) {
         let files = if is_replacing || self.syncer.is_forced() {
             FileActivity::Unavailable
-        } else if self.flusher.is_busy() || self.syncer.is_running() || self.is_removing() {
+        } else if self.flusher.is_busy()
+            || self.syncer.is_running()
+            || self.is_removing()
+            || !self.has_plain_segments(part)
+        {
             FileActivity::Busy
         } else {
             FileActivity::Idle
@@ -485,7 +500,7 @@ impl Storage {
         {
             self.checkpoints.write_ahead(end, part, cx);
         }
-        self.flusher.start(part, cx);
+        self.flusher.start(&mut self.tail, part, cx);
     }
 
     /// Records in the checkpoint which op the files have reached. Runs after a flush and on a tick.

@@ -54,7 +54,8 @@ impl Scene {
 
 #[test]
 fn no_auto_commit_undoes_a_rewind() {
-    let rewinds: [(fn() -> FrameBuffer, Option<u64>); 3] = [
+    type Request = fn() -> FrameBuffer;
+    let rewinds: [(Request, Option<u64>); 3] = [
         (|| delete_request(0x77, 1, KEY), None),
         (|| store_request(0x77, 1, KEY, 0), Some(0)),
         (

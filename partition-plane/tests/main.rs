@@ -30,6 +30,7 @@ mod many_logs;
 mod memory;
 mod model;
 mod peer_records;
+mod placement;
 mod prepare_log;
 mod producers;
 mod property;

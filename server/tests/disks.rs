@@ -4,6 +4,7 @@ mod default_topics;
 mod failing_ops;
 mod half_size;
 pub(crate) mod images;
+mod large_batches;
 mod power_cuts;
 mod reserve;
 mod single_node;

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use biplane_server_core::file_kinds::FileKind;
 
 use self::harm::{Case, Harm};
-use self::scene::{Ending, Scene};
+use self::scene::{Batches, Ending, Scene};
 
 /// The nodes whose folders are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +38,20 @@ enum Extent {
     Whole,
 }
 
-fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<String> {
+fn check(
+    (seed, batches): (u64, Batches),
+    victims: Victims,
+    ending: Ending,
+    extent: Extent,
+) -> Vec<String> {
     let nodes = if victims == Victims::SingleNode { 1 } else { 3 };
-    let scene = Scene::play(seed, nodes, ending);
+    let scene = Scene::play(seed, nodes, batches, ending);
     let filter = std::env::var("BIPLANE_DAMAGE_CASE").ok();
     let mut problems = Vec::new();
     let mut sampled = BTreeSet::new();
     let mut count = 0;
     for (index, case) in Case::all(&scene.folders[0]).into_iter().enumerate() {
-        let name = format!("seed {seed}, {victims:?}, {ending:?}: {case}");
+        let name = format!("seed {seed}, {batches:?}, {victims:?}, {ending:?}: {case}");
         let kind = FileKind::of(&case.path).map(|kind| kind.pattern);
         if kind.is_none() && case.harm.hits_a_file() {
             problems.push(format!("{name}: the table of file kinds lacks this file"));
@@ -60,7 +65,9 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
         let is_active = segments.filter(|it| it.starts_with(directory)).max() == Some(&case.path);
         let is_first = is_first || is_active && victims == Victims::SingleNode;
         let is_sampled = is_first && case.harm.is_in_sample();
-        if extent == Extent::Sample && !is_sampled
+        // Placed batches change only what the files of their own partition mean.
+        let is_affected = batches == Batches::Logged || case.path.contains("/topics/1/");
+        if extent == Extent::Sample && !(is_sampled && is_affected)
             || victims != Victims::AllThree && case.harm == Harm::FlipApart
             || victims != Victims::SingleNode && case.harm == Harm::EraseEnd
             || filter.as_ref().is_some_and(|text| !name.contains(text))
@@ -84,7 +91,7 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
         }
         problems.extend(found.iter().map(|problem| format!("{name}: {problem}")));
     }
-    println!("seed {seed}, {victims:?}, {ending:?}: {count} cases");
+    println!("seed {seed}, {batches:?}, {victims:?}, {ending:?}: {count} cases");
     problems.iter().for_each(|problem| println!("{problem}"));
     problems
 }
@@ -95,13 +102,19 @@ fn expect_none(problems: &[String]) {
 }
 
 fn sample(victims: Victims, endings: &[Ending]) {
-    let check = |ending: &Ending| check(1, victims, *ending, Extent::Sample);
+    let check = |ending: &Ending| check((1, Batches::Logged), victims, *ending, Extent::Sample);
     expect_none(&Vec::from_iter(endings.iter().flat_map(check)));
 }
 
 fn whole(victims: Victims) {
-    let check = |seed| Ending::ALL.map(|ending| check(seed, victims, ending, Extent::Whole));
-    expect_none(&Vec::from_iter((1..=2).flat_map(check).flatten()));
+    let mut scenes = vec![(1, Batches::Logged), (2, Batches::Logged)];
+    if victims != Victims::SingleNode {
+        scenes.extend([(1, Batches::Placed), (2, Batches::Placed)]);
+    }
+    let check = |scene| Ending::ALL.map(|ending| check(scene, victims, ending, Extent::Whole));
+    expect_none(&Vec::from_iter(
+        scenes.into_iter().flat_map(check).flatten(),
+    ));
 }
 
 #[test]
@@ -120,6 +133,20 @@ fn any_damaged_file_on_one_node_of_three_takes_nothing() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_reports_what_any_file_takes_that_is_damaged_on_all_nodes() {
     sample(Victims::AllThree, &[Ending::PowerCut]);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn damage_beside_placed_batches_takes_nothing_or_is_reported() {
+    let check = |victims| {
+        check(
+            (2, Batches::Placed),
+            victims,
+            Ending::PowerCut,
+            Extent::Sample,
+        )
+    };
+    expect_none(&[Victims::OneOfThree, Victims::AllThree].map(check).concat());
 }
 
 #[test]

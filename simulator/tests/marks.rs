@@ -199,6 +199,7 @@ const FLOORS: &[(&str, u64)] = &[
     ("outages at rest", 3),
     ("slips on all nodes", 1),
     ("removals judged", 20),
+    ("batches placed", 100),
     ("disks restored from copies", 2),
     ("sends that came twice", 20),
     ("sent: RepairPrepare", 20),

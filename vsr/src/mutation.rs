@@ -133,6 +133,14 @@ pub enum Bug {
     AppliedLacksIdentity,
     /// At boot, the applied op gets its identity from an unverified record.
     IdentityFromStaleRecord,
+    /// A batch is placed in its segment with its header, before it is committed.
+    PlacedWithHeader,
+    /// The prepare log refers to a placed batch that is not synced.
+    PlacedWithoutSync,
+    /// Placed batches are cut while the prepare log refers to them.
+    TailCutUnreleased,
+    /// Retention removes a segment while the prepare log refers to it.
+    RemovedUnreleased,
     /// Repair: a replica that needs a transfer serves no peer, not even the primary-elect.
     ElectUnserved,
     /// Repair: a backup that lacks the same ops is asked again after each refused transfer.

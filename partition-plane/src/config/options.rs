@@ -22,6 +22,9 @@ const DEFERRING_PARTITIONS_MAX: usize = 4_096;
 /// Partitions use the shared tail log once this many get small writes within one sync delay.
 const TAIL_LOG_PARTITIONS_MIN: usize = 16;
 
+/// Prepares of this size do not share the sync of the redo files, so placing them adds no sync.
+const PLACED_BYTES_MIN: usize = 256 << 10;
+
 /// How a node starts; see [`PartitionPlane::start_with`](crate::PartitionPlane::start_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -76,6 +79,9 @@ pub struct RecoveryOptions {
     /// The number of partitions with small writes at which the tail log comes into use. A
     /// simulation lowers it.
     pub tail_log_partitions_min: usize,
+    /// The size from which a prepare's batch is [written once](crate::Features::placed_batches). A
+    /// simulation lowers it.
+    pub placed_bytes_min: usize,
     /// The length of an offset jump, which a simulation lowers. It must be the same on all replicas
     /// at all times, and no batch may have more messages.
     pub jump_lease: u64,
@@ -107,6 +113,7 @@ impl Default for RecoveryOptions {
             space_claim_factor: 2,
             deferring_partitions_max: DEFERRING_PARTITIONS_MAX,
             tail_log_partitions_min: TAIL_LOG_PARTITIONS_MIN,
+            placed_bytes_min: PLACED_BYTES_MIN,
             jump_lease: JUMP_LEASE,
             is_tail_log_damaged: false,
             commit_run_id: None,

@@ -48,6 +48,9 @@ pub(crate) enum RemovalReason {
     Torn,
     /// Only failed flushes have written them, so the partition does not list their segment.
     Unfinished,
+    /// They were placed before their commit, no flush has completed them, and the prepare log has
+    /// no reference to them.
+    Unflushed,
     /// They were quarantined after a torn write, and have since been fetched and synced again.
     Refetched,
     /// They are not synced, and no checkpoint says which ops of the partition's log wrote them.

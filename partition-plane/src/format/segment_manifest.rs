@@ -197,6 +197,11 @@ pub(super) fn commit_marks(bytes: &[u8]) -> impl Iterator<Item = (u64, Option<Co
     })
 }
 
+/// Whether both slots of an end file are intact, so that neither can hide a newer record.
+pub(crate) fn is_undamaged(bytes: &[u8]) -> bool {
+    commit_marks(bytes).count() == 2
+}
+
 /// The content of `segments.table`: what a partition's folder should contain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentTable {

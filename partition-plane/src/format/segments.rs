@@ -29,6 +29,12 @@ pub fn log_name(start: u64) -> String {
     format!("{start:020}.log")
 }
 
+/// Returns the start offset of the segment whose log file has this name.
+pub(crate) fn start_of_log(name: &str) -> Option<u64> {
+    let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
+    digits.parse().ok()
+}
+
 /// Returns the name of a segment's index file.
 pub fn index_name(start: u64) -> String {
     format!("{start:020}.index")

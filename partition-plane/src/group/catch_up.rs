@@ -53,7 +53,7 @@ impl Group {
         // sync failed.
         let is_synced =
             !(self.part.state.has_prepare_log() && self.part.manifest.has_uncertain_bytes);
-        if self.are_files_idle() && is_synced {
+        if self.are_files_idle() && is_synced && self.storage.has_plain_segments(&self.part) {
             self.transfer
                 .check_and_install(self.purge.applied(), &mut self.part, cx);
             self.report_transfers();

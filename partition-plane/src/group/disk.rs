@@ -14,6 +14,7 @@ use crate::node::context::Context;
 use crate::node::shared_files::rows::RegistryRow;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
+use crate::storage::placement::Tail;
 use crate::storage::retention::PurgeGeneration;
 use crate::storage::segment_splitter::SplitProgress;
 use crate::transfer::pull::PullCommand;
@@ -138,6 +139,7 @@ impl Group {
     fn on_file_queue(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let part = &mut self.part;
         let storage = &mut self.storage;
+        storage.complete_placement(done, part, cx);
         if let Some(written) = storage.flusher.complete(done, part, cx) {
             storage.on_flushed(written, part, cx);
             return self
@@ -167,7 +169,7 @@ impl Group {
         let frontier = record.offset_frontier;
         let event = self
             .purge
-            .on_frontier(frontier, &mut self.part, &mut self.storage);
+            .on_frontier(frontier, &mut self.part, &mut self.storage, cx);
         self.on_purge(event, cx);
         if self
             .transfer
@@ -335,6 +337,7 @@ impl Group {
         // The new active segment may grow past the start of one that a failed flush has begun.
         if part.segments.active().start != active {
             storage.flusher.free_unfinished(part, cx);
+            storage.tail.trim(part);
         }
     }
 
@@ -385,6 +388,7 @@ impl Group {
         let count = part.segments.count() - usize::from(is_flushing);
         // This removes the oldest `count` segments, which the purge or deletion includes.
         storage.retention.remove_covered(count, reason, part, cx);
+        storage.tail.trim(part);
     }
 
     /// Splits a segment to remove its gap batches. Like retention, it runs between two flushes.
@@ -431,6 +435,7 @@ impl Group {
                 let flusher = &mut self.storage.flusher;
                 flusher.remove_unfinished_above(0, &self.part, cx);
                 flusher.abandon();
+                self.storage.tail = Tail::default();
                 // The next offset is set anew, so repair forgets any batch that was refused for it.
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);

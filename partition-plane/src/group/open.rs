@@ -42,6 +42,7 @@ use crate::segment_repair::SegmentRepair;
 use crate::storage::Storage;
 use crate::storage::checkpoints::Checkpoints;
 use crate::storage::opening::{self, Opening, StartKind};
+use crate::storage::placement::Tail;
 use crate::storage::retention::rule;
 use crate::storage::superblock::Superblock;
 use crate::storage::torn_folders::TornFolders;
@@ -141,6 +142,7 @@ impl Group {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
+        storage.tail = Tail::recovered(&recovered.log, &mut part);
         // A tombstone marks a deleted consumer offset, so that its missing file is not damage.
         storage.offsets.take_over_tombstones(&recovered.tombstones);
         storage.replay(&records, &mut part, cx);
@@ -227,6 +229,9 @@ fn report_damage(recovered: &Recovered, part: &Partition, cx: &mut Context) {
             crate::recovery::prepare_log::directory(&part.spec)
         );
         tracing::warn!(%group, file, "damaged or missing prepares are fetched from the peers");
+    }
+    for file in recovered.log.damaged_segments(recovered.applied_op()) {
+        tracing::warn!(%group, file, "the batches of those prepares are damaged in this segment");
     }
     for name in &recovered.lost_files {
         cx.findings.record_loss(Loss {

@@ -212,7 +212,7 @@ impl Partition {
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
             None => match Marker::of(header, entry.message.body()) {
                 Some(Marker::Jump { to }) => new_bytes = self.apply_jump(&mut entry, to),
-                Some(Marker::Drop { below, is_strict }) => self.apply_drop(below, is_strict),
+                Some(Marker::Drop { below, is_strict }) => self.apply_drop(op, below, is_strict),
                 Some(Marker::Roll) => {}
                 Some(Marker::Purge { .. } | Marker::NoOp) | None => {
                     self.apply_offset(header, entry.message.body());
@@ -336,9 +336,12 @@ impl Partition {
 
     /// Applies a drop marker: allows retention to delete below `below`. Only a strict marker
     /// includes unread messages.
-    fn apply_drop(&mut self, mut below: u64, is_strict: bool) {
+    fn apply_drop(&mut self, op: Op, mut below: u64, is_strict: bool) {
         let unread = self.first_unread_offset();
         let drops = &mut self.state.drop_markers;
+        if drops.applied <= self.segments.start() {
+            drops.unfinished_op = op;
+        }
         if is_strict {
             drops.applied_strictly = drops.applied_strictly.max(below);
         } else {

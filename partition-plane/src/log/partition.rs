@@ -9,6 +9,7 @@ use biplane_wire::{
 };
 
 use super::admission;
+use super::references::References;
 use super::resident::Resident;
 use super::state::LogState;
 use super::stats::PartitionStats;
@@ -41,6 +42,7 @@ pub(crate) struct Partition {
     pub(crate) manifest: SegmentManifest,
     /// Known and suspected damage in the partition's files.
     pub(crate) faults: Faults,
+    pub(crate) references: References,
     /// The digest of the last segment as it was verified. A state transfer can continue from it.
     pub(crate) verified_prefix: Option<Box<SegmentPrefix>>,
 }
@@ -107,6 +109,7 @@ impl Partition {
             segments,
             manifest: SegmentManifest::new(),
             faults: Faults::default(),
+            references: References::default(),
             verified_prefix: None,
         })
     }

@@ -95,6 +95,8 @@ pub(crate) struct DropMarkers {
     pub(crate) applied: u64,
     /// The highest offset of an applied strict marker.
     pub(crate) applied_strictly: u64,
+    /// The op of the oldest marker whose segments may not all be removed yet.
+    pub(crate) unfinished_op: Op,
     /// The offset of the marker that this primary has in flight, or 0.
     pub(crate) proposed: u64,
 }

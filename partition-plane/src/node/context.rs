@@ -78,6 +78,8 @@ pub(crate) struct Context {
     pub(crate) is_stopping: bool,
     /// Whether the host allows new records in the tail log.
     pub(crate) has_tail_log: bool,
+    /// Whether the host allows references to placed batches in the prepare logs.
+    pub(crate) places_batches: bool,
     /// Whether the plane records which files must exist, so that a restart notices a missing one
     /// ([`Features::file_records`](crate::Features::file_records)).
     pub(crate) lists_required_files: bool,
@@ -172,6 +174,7 @@ impl Context {
             is_closed_to_writes: false,
             is_stopping: false,
             has_tail_log: false,
+            places_batches: false,
             lists_required_files: false,
             shares_commits: false,
             are_commits_closed: false,

@@ -197,6 +197,9 @@ pub struct Features {
     /// A purge keeps the numbering of a log in which a consumer offset is stored, and so does every
     /// later purge of that log. Otherwise offsets restart at 0, as they would on a backup of 0.7.0.
     pub kept_numbering: bool,
+    /// A replica with a prepare log writes a large batch only to its segment, and logs a reference
+    /// to it, which 0.7.0 cannot read. Otherwise it writes the batch to both.
+    pub placed_batches: bool,
 }
 
 impl Features {
@@ -212,6 +215,7 @@ impl Features {
         compression: true,
         large_prepares: true,
         kept_numbering: true,
+        placed_batches: true,
     };
 }
 

@@ -188,6 +188,7 @@ impl PartitionPlane {
         self.cx.peers.all_support_large_prepares = features.large_prepares;
         self.cx.peers.all_support_kept_numbering = features.kept_numbering;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
+        self.cx.places_batches = features.placed_batches;
         self.cx.lists_required_files = features.file_records;
         self.cx.shares_commits = features.shared_commits
             && self.cx.options.commit_run_id.is_some()

@@ -3,9 +3,11 @@
 //! the op (spec chapter 06 section 3.3). The journal crate implements the log itself, as `Wal`
 //! (write-ahead log).
 
+use std::collections::BTreeSet;
+
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
-    LogScope, QueueId, Wal, WalConfig, WalOutput, Witnessing,
+    LogScope, QueueId, Reference, Wal, WalConfig, WalOutput, Witnessing,
 };
 use biplane_vsr::LogEntry;
 use biplane_wire::{Message, Op, PrepareHeader};
@@ -14,6 +16,7 @@ use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
+use crate::format::segments;
 
 /// Why a prepare log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +70,38 @@ impl RecoveredLog {
             Entry::Intact(it) if it.header::<PrepareHeader>().op() > applied => Some(it),
             _ => None,
         })
+    }
+
+    /// Returns the intact prepare of `op`.
+    pub(super) fn prepare_at(&self, op: Op) -> Option<&Message> {
+        let mut entries = self.found.iter().flat_map(|found| &found.entries);
+        entries.find(|entry| entry.op() == op)?.message()
+    }
+
+    /// Whether a log was read.
+    pub(super) fn exists(&self) -> bool {
+        self.found.as_ref().is_some_and(|found| found.existed)
+    }
+
+    /// Returns the references to placed batches, each with the start offset of its segment.
+    pub(crate) fn references(&self) -> impl Iterator<Item = (u64, &Reference)> {
+        let references = self.found.iter().flat_map(|found| &found.references);
+        references.filter_map(|it| Some((segments::start_of_log(&it.file)?, it)))
+    }
+
+    /// Returns the names of the segments that lack the placed batch of an op above `applied`.
+    pub(crate) fn damaged_segments(&self, applied: Op) -> BTreeSet<&str> {
+        let damaged = self.found.iter().flat_map(|it| &it.damaged_references);
+        let needed = damaged.filter(|it| it.op > applied);
+        needed.map(|it| it.file.as_str()).collect()
+    }
+
+    /// Returns the segment and the position at which the last of those batches ends.
+    pub(super) fn referenced_end(&self) -> Option<(u64, u64)> {
+        let ends = self
+            .references()
+            .map(|(segment, it)| (segment, it.bytes.end));
+        ends.max()
     }
 
     /// Returns the entries in the form that the consensus core expects.

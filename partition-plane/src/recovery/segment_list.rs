@@ -115,10 +115,8 @@ impl Folder<'_> {
     ) -> Result<(SyncEvidence, SegmentTable), Unreadable> {
         let revision = self.spec.created_revision;
         let read = |name, most| scan::read(self.disk, &self.paths.file(name), 0, most);
-        let end = EndRecord::decode(
-            &read(segment_manifest::END_NAME, segment_manifest::END_BYTES_MAX)?,
-            revision,
-        );
+        let end_file = read(segment_manifest::END_NAME, segment_manifest::END_BYTES_MAX)?;
+        let end = EndRecord::decode(&end_file, revision);
         let bytes = read(
             segment_manifest::TABLE_NAME,
             segment_manifest::TABLE_BYTES_MAX,
@@ -173,7 +171,7 @@ impl Folder<'_> {
                 .is_some(),
             page_cache_survived: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
             synced_below: found.manifest.synced.start,
-            logged_from: self.written_again_from(found),
+            logged_from: self.written_again_from(segment_manifest::is_undamaged(&end_file), found),
             end,
             sealed,
         };
@@ -188,12 +186,11 @@ impl Folder<'_> {
         evidence: &SyncEvidence,
         found: &mut Recovered,
     ) -> Result<Vec<u64>, Unreadable> {
-        let start = |name: &str| {
-            let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
-            digits.parse::<u64>().ok()
-        };
         let entries = self.disk.list(self.paths.dir())?;
-        let mut starts: BTreeSet<u64> = entries.iter().filter_map(|it| start(&it.name)).collect();
+        let mut starts: BTreeSet<u64> = entries
+            .iter()
+            .filter_map(|it| segments::start_of_log(&it.name))
+            .collect();
         let names: BTreeSet<&String> = entries.iter().map(|entry| &entry.name).collect();
         let lacks_index = |start: &&u64| {
             evidence

@@ -25,6 +25,10 @@ impl Folder<'_> {
         evidence: &SyncEvidence,
         found: &Recovered,
     ) -> Result<bool, Unreadable> {
+        // A segment with a successor was synced, and cutting it would destroy later prepares.
+        if following.is_some() && found.log.referenced_end() > Some((*start, bytes.start)) {
+            return Ok(false);
+        }
         if found.is_install_unfinished
             || evidence.is_logged(*offset)
             || self.is_unacknowledged(*offset, evidence)
@@ -85,10 +89,14 @@ impl Folder<'_> {
             if !has_no_value {
                 self.quarantine_copy(path.name(), bytes.clone(), found)?;
             }
-            let group = self.spec.group;
-            let len = bytes.start;
-            tracing::info!(%group, %path, len, "truncating a torn write");
-            found.fixups.push(RemovalReason::Torn.truncate(path, len));
+            // The placed batches that the log refers to stay, as the segment's tail.
+            let referenced = found.log.referenced_end().filter(|it| it.0 == *start);
+            let len = referenced.map_or(bytes.start, |(_, end)| end.max(bytes.start));
+            if len < bytes.end {
+                let group = self.spec.group;
+                tracing::info!(%group, %path, len, "truncating a torn write");
+                found.fixups.push(RemovalReason::Torn.truncate(path, len));
+            }
         }
         Ok(())
     }

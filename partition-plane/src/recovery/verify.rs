@@ -66,6 +66,11 @@ pub(crate) fn verify_found(
         let listed = verify_segment(segment, spec, found, disk, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
+    for file in found.log.damaged_segments(found.applied_op()) {
+        if damage.iter().all(|it| it.file != file) {
+            damage.push(of_file(file.to_owned()));
+        }
+    }
     // Report the messages that a node without peers had written, and no longer has.
     if let (Some(last), Some(end)) = (found.segments.last(), found.lost_messages_end) {
         damage.extend((end > last.next).then(|| Damage {

@@ -21,6 +21,7 @@ use biplane_wire::Op;
 use self::end_file::{EndStep, write_end_file};
 use self::requests::Requests;
 use super::early_sync::SyncBeforeRoll;
+use super::placement::Tail;
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
@@ -120,6 +121,14 @@ impl Flusher {
     /// Whether a flush is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         matches!(self.stage, Stage::Writing { .. })
+    }
+
+    /// Whether no flush is beginning a new segment, and none has failed, which may have begun one.
+    pub(super) fn keeps_active_segment(&self) -> bool {
+        match &self.stage {
+            Stage::Writing { plan, .. } if plan.parts.iter().any(|it| it.creates) => false,
+            _ => self.failures() == 0 && self.unfinished.is_empty(),
+        }
     }
 
     /// Returns the tick since which the oldest committed batch has waited for its write.
@@ -271,15 +280,19 @@ impl Flusher {
     }
 
     /// Starts to write the committed batches that the segments lack.
-    pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
+    pub(crate) fn start(&mut self, tail: &mut Tail, part: &mut Partition, cx: &mut Context) {
         let may_share = self.may_share(part, cx);
-        let batches = self.next_batches(part, &cx.limits);
+        let mut batches = self.next_batches(part, &cx.limits);
+        batches.truncate(tail.count_ready(&batches));
         let jump = part.next_jump();
         let mut plan = match &jump {
             Some(skipped) => part.segments.plan_jump(skipped.end),
             None if batches.is_empty() && !self.may_roll(part) => return,
             None => part.plan_flush(batches.iter().copied()),
         };
+        if !tail.admit_flush(&plan, &batches) {
+            return;
+        }
         // Postpone an empty successor until the early sync is done, so that this flush needs no
         // sync.
         if let [.., full, successor] = &plan.parts[..]
@@ -342,15 +355,26 @@ impl Flusher {
             let mut submit = |op| requests.push(op, part, cx);
             let is_full = at + 1 < plan.parts.len();
             let log = self.last_path.path(piece.start, &part.paths);
-            let bodies = batches[piece.batches.clone()].iter();
-            let data: Vec<_> = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
+            let at = (piece.start, piece.position);
+            let (earlier, (position, data)) =
+                tail.unplaced_runs(at, &batches[piece.batches.clone()]);
             if is_shared {
-                let write = paths::write(log.clone(), piece.position, data.clone(), true);
+                let write = paths::write(log.clone(), position, data.clone(), true);
                 end_step = EndStep::Share(Box::new(write));
             }
-            let final_sync = (is_full && !sync && needs_sync(piece.start))
+            // Several runs share one sync.
+            let is_split = !earlier.is_empty();
+            let final_sync = (is_split || is_full && !sync && needs_sync(piece.start))
                 .then(|| DiskOp::Sync { path: log.clone() });
-            submit(paths::write(log, piece.position, data, sync && !is_shared));
+            for (position, data) in earlier {
+                submit(paths::write(log.clone(), position, data, false));
+            }
+            submit(paths::write(
+                log,
+                position,
+                data,
+                sync && !is_shared && !is_split,
+            ));
             final_sync.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
                 Some((at, _)) => {
@@ -544,7 +568,7 @@ mod tests {
         flusher.on_committed(commit_batch(&mut part, &mut cx), 0);
         for error in [Some(DiskErrorKind::NoSpace), None] {
             assert!(flusher.wake(&part, &cx) <= 2 && flusher.is_due(&part, true, &cx));
-            flusher.start(&mut part, &mut cx);
+            flusher.start(&mut Tail::default(), &mut part, &mut cx);
             for done in complete(&mut cx, error) {
                 flusher.complete(&done, &mut part, &mut cx);
             }

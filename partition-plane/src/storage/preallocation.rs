@@ -33,6 +33,11 @@ impl Preallocation {
         self.truncations.is_empty()
     }
 
+    /// Has the active segment preallocated again, because a truncation has freed its space.
+    pub(super) fn renew(&mut self) {
+        self.active = None;
+    }
+
     /// Preallocates a new active segment, and frees the unused space of earlier ones.
     pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) {
         let start = part.segments.active().start;

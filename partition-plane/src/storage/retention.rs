@@ -189,7 +189,11 @@ impl Retention {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        let count = count.min(rule::count_below(&part.segments, u64::MAX));
+        let mut count = count.min(rule::count_below(&part.segments, u64::MAX));
+        // No restart opens the log of a deleted partition.
+        if count > 0 && reason != RemovalReason::Deleted {
+            count = part.references.release_oldest(count, &part.segments);
+        }
         if count > 0 {
             remove_oldest(count, reason, &mut self.remover, part, cx);
         }
@@ -401,6 +405,9 @@ fn remove_below(
     // Keep the active segment if unwritten batches continue it, unless they are due too.
     if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
+    }
+    if !mutated!(RemovedUnreleased) {
+        wanted = part.references.release_oldest(wanted, &part.segments);
     }
     let count = count_removable(wanted, part);
     if count > 0 {

@@ -95,6 +95,11 @@ impl SegmentSplitter {
         }
     }
 
+    /// Whether a split is running, or a segment needs one.
+    pub(crate) fn has_work(&self, part: &Partition) -> bool {
+        self.job.is_some() || Split::is_wanted(part)
+    }
+
     pub(crate) fn is_due(&self, part: &Partition, cx: &Context) -> bool {
         self.wake(part) <= cx.now
     }

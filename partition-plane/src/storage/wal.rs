@@ -9,6 +9,7 @@
 //! to shrink the file, or to remove messages that retention or a purge has deleted.
 
 mod compaction;
+mod references;
 
 use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
@@ -16,6 +17,7 @@ use biplane_wire::{Message, Op, PrepareHeader};
 
 pub(crate) use self::compaction::FULL_DISK_BYTES;
 use self::compaction::{CheckpointTarget, Compaction, CompactionReason};
+use self::references::Release;
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
 use super::sync::Syncer;
@@ -37,6 +39,7 @@ pub(crate) struct PrepareLog {
     compaction: Compaction,
     /// The checkpoint that a compaction is taking.
     early: Option<EarlyCheckpoint>,
+    release: Release,
 }
 
 /// A checkpoint in progress that compaction has started before the log is half full.
@@ -59,6 +62,7 @@ impl PrepareLog {
             drained: Op::ZERO,
             compaction: compaction.unwrap_or_default(),
             early: None,
+            release: Release::default(),
         }
     }
 
@@ -157,6 +161,7 @@ impl PrepareLog {
         part.state
             .withheld_acks
             .withhold_if(WithholdReason::OpeningLog, !wal.is_open());
+        self.release.end_inlining(wal, part);
         for output in outputs {
             match output {
                 WalOutput::Disk(request) => cx.out.push(Output::Disk(request)),
@@ -220,6 +225,7 @@ impl PrepareLog {
             && (checkpoint > self.drained || early.is_some())
         {
             self.drained = checkpoint;
+            part.references.forget_below(checkpoint);
             // The file is rewritten only if it has at least `drained_bytes_min` of drained records.
             let usual = cx.limits.prepare_log_bytes_max() / 4;
             let mut drained_bytes_min = early.map_or(usual, |early| {
@@ -304,19 +310,21 @@ impl PrepareLog {
         syncer: &mut Syncer,
         cx: &mut Context,
     ) {
-        let Some(wal) = &self.wal else {
-            return;
-        };
         let checkpoint = superblock.checkpoint();
         self.compaction.end_retry();
         // A purge or an install cancels an early checkpoint.
         self.early
             .take_if(|early| early.target.epoch != Some(part.manifest.epoch));
+        let releasing = self.advance_release(checkpoint, part, cx);
+        let Some(wal) = &self.wal else {
+            return;
+        };
         if self.early.is_none()
-            && let Some(reason) = self.compaction.reason(wal, part, cx)
+            && let Some(reason) = releasing.or_else(|| self.compaction.reason(wal, part, cx))
         {
             let target = CheckpointTarget::newest(part)
-                .unwrap_or_else(|| CheckpointTarget::initial(checkpoint, part));
+                .unwrap_or_else(|| CheckpointTarget::initial(checkpoint, part))
+                .before_unfinished_drop(part);
             let round = syncer.request_round_now(cx);
             self.early = Some(EarlyCheckpoint {
                 reason,
@@ -326,7 +334,9 @@ impl PrepareLog {
         }
         let through = match self.early {
             _ if self.is_half_full(cx) => {
-                CheckpointTarget::newest(part).map_or(checkpoint, |target| target.op)
+                let newest = CheckpointTarget::newest_without_round(part).unwrap_or(checkpoint);
+                let early = self.early.filter(|it| syncer.has_completed(it.round));
+                early.map_or(newest, |early| newest.max(early.target.op))
             }
             Some(early) if syncer.has_completed(early.round) => early.target.op,
             _ => return,

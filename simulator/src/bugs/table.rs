@@ -36,6 +36,10 @@ pub const MUTATIONS: &[Expectation] = expect! {
         ["O4", "O1"] in 20 of Lite with &["replicas=3"];
     Mutation::NoElection, "no-election": ["O17"] in 20 of Lite with &["replicas=3"];
     Mutation::PollDropsAMessage, "poll-drops-a-message": ["O7"] in 10 of Calm with &["replicas=3"];
+    Mutation::Core(Bug::PlacedWithoutSync), "placed-without-sync":
+        ["O4", "O10"] in 20 of Net with &["replicas=3", "placed=0"];
+    Mutation::Core(Bug::PlacedWithHeader), "placed-with-header":
+        ["O22", "O31"] in 60 of Crash with &["replicas=3", "placed=0"];
     Mutation::Core(Bug::ReplicationQuorumLow), "replication-quorum-low": ["O4"] in 8 of Lite;
     Mutation::Core(Bug::ViewChangeQuorumLow), "view-change-quorum-low":
         ["O1", "O3", "O11"] in 40 of Lite;

@@ -58,6 +58,8 @@ pub(crate) struct Variation {
     /// Ticks for which flushes are deferred, with the tail log always in use; `None` varies by
     /// start.
     pub(crate) hold_ticks: Option<u64>,
+    /// The size from which batches are placed in their segments; `None` varies by start.
+    pub(crate) placed_bytes_min: Option<usize>,
     pub(crate) has_cipher: bool,
     /// Most starts of the last node pin the feature level at 1, so it rises late or never.
     pub(crate) pins_level: bool,
@@ -114,6 +116,7 @@ impl Default for Variation {
             lease: Some(64),
             jump: None,
             hold_ticks: None,
+            placed_bytes_min: None,
             has_cipher: false,
             pins_level: false,
             has_batches: false,
@@ -235,6 +238,7 @@ impl Variation {
             }
             "lease" => self.lease = Some(number(1, 1 << 20)? as u64),
             "jump" => self.jump = Some(number(JUMP_MIN as usize, 2_000_000)? as u64),
+            "placed" => self.placed_bytes_min = Some(number(0, 1 << 30)?),
             "heldfor" => self.hold_ticks = Some(number(0, 1 << 20)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,

@@ -6,6 +6,7 @@
 
 mod dormant;
 mod redo;
+mod reference;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,6 +14,7 @@ use std::ops::Range;
 use biplane_journal::DiskPath;
 use biplane_wire::{Batch, Checksum, Op, Verify, View, xxh3};
 
+use self::reference::Reference;
 use crate::disk::{Version, VirtualDisk};
 
 const HEADER: usize = 256;
@@ -78,6 +80,12 @@ impl DurableReader {
         overhead: usize,
         entry: (Op, Checksum),
     ) -> bool {
+        let is_whole = |found: Option<&(Checksum, Range<usize>)>, bytes: &[u8]| {
+            found.is_some_and(|(identity, place)| {
+                let reference = Reference::of(&bytes[place.start..place.end - overhead]);
+                *identity == entry.1 && reference.is_none_or(|it| it.body(disk, log).is_some())
+            })
+        };
         if log.as_str().ends_with(redo::GATHERED_NAME) && redo::exists(disk) {
             let Some((bytes, _)) = disk.durable(log) else {
                 return false;
@@ -85,13 +93,12 @@ impl DurableReader {
             // Writes that are durable in the redo files reach the log file only later.
             let bytes = redo::replayed(disk, log.as_str(), bytes);
             let found = scan(&bytes, overhead);
-            return found
-                .get(&entry.0)
-                .is_some_and(|(identity, _)| *identity == entry.1);
+            return is_whole(found.get(&entry.0), &bytes);
         }
         let entries = self.entries(node, disk, log, overhead);
         let found = entries.and_then(|entries| entries.get(&entry.0));
-        found.is_some_and(|(identity, _)| *identity == entry.1)
+        disk.durable(log)
+            .is_some_and(|(bytes, _)| is_whole(found, bytes))
     }
 
     /// Where the record of a prepare stands in the log file, when a crash now would leave it
@@ -168,9 +175,15 @@ pub(crate) fn logged_batches(disk: &VirtualDisk, log: &DiskPath, bytes: &[u8]) -
     const CHECKSUM: usize = 8;
     let bytes = redo::replayed(disk, log.as_str(), bytes);
     let places = scan(&bytes, CHECKSUM).into_values();
-    let bodies = places.map(|(_, place)| &bytes[place.start + HEADER..place.end - CHECKSUM]);
+    let bodies = places.filter_map(|(_, place)| {
+        let record = &bytes[place.start..place.end - CHECKSUM];
+        match Reference::of(record) {
+            Some(reference) => reference.body(disk, log),
+            None => Some(record[HEADER..].to_vec()),
+        }
+    });
     let batches = bodies.filter(|body| Batch::decode_prefix(body, Verify::Checksums).is_ok());
-    batches.flatten().copied().collect()
+    batches.flatten().collect()
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
@@ -193,8 +206,9 @@ fn scan(bytes: &[u8], overhead: usize) -> LogEntries {
         if size < HEADER || header[60] != 6 || at + size + overhead > bytes.len() {
             break;
         }
-        let low = u64_at(header, 0);
-        let high = u64_at(header, 8);
+        let named = Reference::of(&bytes[at..at + size]).map_or(header, |it| it.header);
+        let low = u64_at(named, 0);
+        let high = u64_at(named, 8);
         let identity = Checksum(u128::from(high) << 64 | u128::from(low));
         let end = at + size + overhead;
         newest.insert(Op(u64_at(header, 176)), (identity, at..end));

@@ -139,6 +139,9 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     if variation.hold_ticks.is_some() || !config.seed.is_multiple_of(5) {
         options.tail_log_partitions_min = 1;
     }
+    // Few sends of a run are as large as those that a server places.
+    let drawn_size = [options.placed_bytes_min, 0, 700][(config.seed / 3 % 3) as usize];
+    options.placed_bytes_min = variation.placed_bytes_min.unwrap_or(drawn_size);
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
 }
 

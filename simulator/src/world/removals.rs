@@ -1,7 +1,7 @@
 //! Finds the disk requests by which messages go, for [O31](crate::oracle::removals), and the
 //! messages that strict retention has yet to remove.
 
-use biplane_journal::{DiskOp, DiskPath, DiskView as _};
+use biplane_journal::{Chunk, DiskOp, DiskPath, DiskView as _};
 use biplane_vsr::TransferStage;
 use biplane_wire::GroupId;
 
@@ -47,6 +47,12 @@ fn is_segment(path: &DiskPath) -> bool {
 
 impl World {
     pub(super) fn judge_removal(&mut self, node: u8, op: &DiskOp) -> Result<(), Violation> {
+        if let DiskOp::Write { data, .. } = op
+            && let [Chunk::BodyRange(_, range)] = &data[..]
+            && range.start > 0
+        {
+            self.counters.add("batches placed", 1);
+        }
         let kept = match op {
             DiskOp::Truncate { len, .. } => *len as usize,
             DiskOp::Remove { .. } | DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => 0,

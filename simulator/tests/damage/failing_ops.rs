@@ -22,6 +22,7 @@ use self::script::{BYSTANDER, Cluster, VICTIM, folder, steps};
 use self::trial::{Outcome, Trial};
 use super::expect_none;
 use super::log::Log;
+use super::scene::Batches;
 
 const SEED: u64 = 1;
 /// `EIO`, as from a bad device.
@@ -33,6 +34,7 @@ const BUSY: DiskErrorKind = DiskErrorKind::Io(Some(16));
 struct Case {
     seed: u64,
     nodes: u8,
+    batches: Batches,
     access: Access,
     error: DiskErrorKind,
     /// How often the access succeeds before it fails.
@@ -48,9 +50,9 @@ struct Usage {
     last_step: usize,
 }
 
-fn record_accesses(nodes: u8) -> BTreeMap<Access, Usage> {
+fn record_accesses(nodes: u8, batches: Batches) -> BTreeMap<Access, Usage> {
     let (log, _guard) = Log::capture();
-    let mut cluster = Cluster::new(SEED, nodes);
+    let mut cluster = Cluster::with(SEED, nodes, batches);
     cluster.client.play.take_disk_accesses(VICTIM);
     cluster.client.play.run(500);
     let mut accesses = BTreeMap::<Access, Usage>::new();
@@ -77,13 +79,14 @@ fn record_accesses(nodes: u8) -> BTreeMap<Access, Usage> {
 
 /// Takes one path of each kind. It fails from the start as a wrong mount or owner would make it, or
 /// halfway as a device would. Three nodes cost more, and take these two ways in turns.
-fn cases(nodes: u8) -> Vec<Case> {
+fn cases(nodes: u8, batches: Batches) -> Vec<Case> {
     let mut kinds = BTreeSet::new();
     let mut cases = Vec::new();
-    for (access, usage) in record_accesses(nodes) {
+    for (access, usage) in record_accesses(nodes, batches) {
         let case = |error, successes| Case {
             seed: SEED,
             nodes,
+            batches,
             access: access.clone(),
             error,
             successes,
@@ -115,12 +118,14 @@ fn without_numbers(path: &str) -> String {
 }
 
 /// Runs every `stride`th case.
-fn check(nodes: u8, stride: usize) {
+fn check(nodes: u8, batches: Batches, stride: usize) {
     let filter = std::env::var("BIPLANE_DISK_CASE").unwrap_or_default();
     let prints_log = std::env::var_os("BIPLANE_DISK_LOG").is_some();
     let mut outcomes = BTreeMap::<Outcome, usize>::new();
     let mut problems = Vec::new();
-    let cases = cases(nodes);
+    let mut cases = cases(nodes, batches);
+    // Placed batches change only what the files of their own partition mean.
+    cases.retain(|case| batches == Batches::Logged || case.owner() == Some(1));
     println!("seed {SEED}, {nodes} nodes: {} cases", cases.len());
     for case in cases.iter().step_by(stride) {
         let name = case.to_string();
@@ -143,8 +148,8 @@ fn check(nodes: u8, stride: usize) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn some_disk_operations_that_always_fail_are_avoided_or_named() {
-    check(1, 13);
-    check(3, 23);
+    check(1, Batches::Logged, 13);
+    check(3, Batches::Logged, 23);
 }
 
 /// A start must not quarantine the messages because it cannot list the consumer offsets. And a
@@ -165,6 +170,7 @@ fn a_failing_listing_or_first_write_costs_a_cluster_nothing() {
         let case = Case {
             seed: SEED,
             nodes: 3,
+            batches: Batches::Logged,
             access: (verb, DiskPath::new(&path).expect("a legal path")),
             error: DEVICE_ERROR,
             successes,
@@ -179,11 +185,12 @@ fn a_failing_listing_or_first_write_costs_a_cluster_nothing() {
 #[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn every_failing_disk_operation_of_a_single_node() {
-    check(1, 1);
+    check(1, Batches::Logged, 1);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn every_failing_disk_operation_of_one_node_of_three() {
-    check(3, 1);
+    check(3, Batches::Logged, 1);
+    check(3, Batches::Placed, 1);
 }

@@ -29,6 +29,24 @@ impl Ending {
     pub(super) const ALL: [Self; 3] = [Self::Kill, Self::PowerCut, Self::Stop];
 }
 
+/// Where a cluster has the batches of a `persisted` topic until their checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Batches {
+    /// In the prepare log, as small ones.
+    Logged,
+    /// Only in the segment, as large ones.
+    Placed,
+}
+
+impl Batches {
+    pub(super) fn setting(self) -> &'static str {
+        match self {
+            Self::Logged => "placed=1000000",
+            Self::Placed => "placed=0",
+        }
+    }
+}
+
 pub(super) struct Scene {
     /// All its nodes are down.
     pub(super) play: Play,
@@ -44,10 +62,12 @@ struct Writer {
 
 impl Scene {
     /// An odd seed adds purges and a snapshot of the metadata. An even seed ends under load.
-    pub(super) fn play(seed: u64, nodes: u8, ending: Ending) -> Self {
+    pub(super) fn play(seed: u64, nodes: u8, batches: Batches, ending: Ending) -> Self {
         let mut play = Play::with(seed, nodes, MachineKind::Planes, |options| {
             (options.clients, options.tiny_limits) = (0, true);
-            overrides::apply(options, "heldfor=12000").expect("a setting");
+            for setting in ["heldfor=12000", batches.setting()] {
+                overrides::apply(options, setting).expect("a setting");
+            }
         });
         play.run(500);
         let mut writer = Writer {

@@ -228,9 +228,15 @@ impl Trial<'_> {
         let topics = self.client.read(0).topics;
         let mut sent = Vec::new();
         for topic in WRITTEN.into_iter().filter(|it| topics.contains_key(it)) {
-            let purged = self.client.change_topic(Operation::PurgeTopic, topic);
-            purged.ok_or(format!("a later purge of topic {topic} fails"))?;
-            let message = self.client.send(topic);
+            // A view change can leave a send's outcome unknown. Another purge then removes it.
+            let mut message = None;
+            for _ in 0..2 {
+                if message.is_none() {
+                    let purged = self.client.change_topic(Operation::PurgeTopic, topic);
+                    purged.ok_or(format!("a later purge of topic {topic} fails"))?;
+                    message = self.client.send(topic);
+                }
+            }
             sent.push(message.ok_or(format!("a later send to topic {topic} fails"))?);
         }
         for node in 0..self.client.nodes {

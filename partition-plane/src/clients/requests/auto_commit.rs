@@ -21,7 +21,7 @@ use crate::node::context::Context;
 /// The auto-commit of one key that is in flight.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AutoCommit {
-    /// The highest offset that polls have reached. If the op in flight stores less, another follows.
+    /// The highest offset that polls have reached. If the op stores less, another follows.
     reached: u64,
 }
 

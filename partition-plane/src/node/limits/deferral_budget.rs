@@ -93,6 +93,11 @@ impl DeferralBudget {
         self.limit = (groups_max / self.planes).clamp(1, self.count_max);
     }
 
+    /// Whether the disk has the free space that deferring requires.
+    pub(crate) fn has_space(&self) -> bool {
+        self.has_space
+    }
+
     pub(crate) fn all(&self) -> Vec<GroupId> {
         self.cohorts.values().flatten().copied().collect()
     }

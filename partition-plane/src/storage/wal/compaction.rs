@@ -59,6 +59,30 @@ impl CheckpointTarget {
         Some(Self { op, offset, epoch })
     }
 
+    /// Returns the newest op that can become the checkpoint without waiting for a sync round.
+    ///
+    /// A restart must learn where the checkpoint's messages end, to tell damage from the tail of
+    /// placed batches. `segments.end` says so after a round, and otherwise the op's own batch.
+    pub(super) fn newest_without_round(part: &Partition) -> Option<Op> {
+        let manifest = &part.manifest;
+        if manifest.synced.next >= part.segments.next_offset() && !manifest.is_end_unsynced {
+            return Some(Self::newest(part)?.op);
+        }
+        let flushed = part.state.resident.range(..part.flushed_resident_count());
+        Some(flushed.rev().find(|entry| entry.count() > 0)?.op)
+    }
+
+    /// Lowers the target so that the log keeps a drop marker whose segments are not removed yet.
+    pub(super) fn before_unfinished_drop(self, part: &Partition) -> Self {
+        let drops = part.state.drop_markers;
+        match drops.unfinished_op.previous() {
+            Some(op) if op < self.op && rule::count_below(&part.segments, drops.applied) > 0 => {
+                Self { op, ..self }
+            }
+            _ => self,
+        }
+    }
+
     /// Returns the target at `op`, where a restart or an install has left the replica.
     pub(super) fn initial(op: Op, part: &Partition) -> Self {
         let batch = part.replica.log().iter().find_map(BatchHeader::of_prepare);
@@ -81,6 +105,10 @@ pub(super) enum CompactionReason {
     FullDisk,
     /// Retention, a purge or an install has removed messages that the file may have.
     Removal,
+    /// The log has references that a checkpoint drains, and is idle or has to release a segment.
+    References,
+    /// The log has such references, and the node is stopping.
+    Stop,
 }
 
 /// The state from which one log decides when to compact.
@@ -192,7 +220,9 @@ impl Compaction {
             && (self.oldest.epoch != Some(part.manifest.epoch)
                 || self.oldest.offset < part.segments.start());
         let idle_bytes = idle_bytes(cx);
-        if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
+        let has_references = part.references.ops().any(|op| op < applied);
+        let is_small = wal.file_len() < idle_bytes || applied <= self.shrunk_at;
+        if !has_removed && !has_references && is_small {
             return None;
         }
         self.check = Some((next_check_tick(cx), applied));
@@ -204,7 +234,8 @@ impl Compaction {
         } else {
             PEER_ABSENT_BYTES
         };
-        let is_due = has_removed || wal.file_len() >= bytes_min;
+        let is_large = !is_small && wal.file_len() >= bytes_min;
+        let is_due = has_removed || is_large || has_references && is_idle;
         if !is_due || !is_healthy(part) || !is_possible(part, cx) {
             return None;
         }
@@ -215,8 +246,10 @@ impl Compaction {
         }
         Some(if has_removed {
             CompactionReason::Removal
-        } else {
+        } else if is_large {
             CompactionReason::Size
+        } else {
+            CompactionReason::References
         })
     }
 
@@ -254,7 +287,9 @@ impl Compaction {
             CompactionReason::Memory if record_memory(wal, target.op) > memory(wal, part) / 2 => {
                 wal.file_len() / 2
             }
-            CompactionReason::Memory => u64::MAX,
+            CompactionReason::Memory | CompactionReason::References | CompactionReason::Stop => {
+                u64::MAX
+            }
         }
     }
 }
@@ -291,12 +326,27 @@ fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full && has_no_removal_pending(part)
 }
 
-/// Whether the replica awaits no state transfer, has applied the ops up to its last purge or
-/// install, and has removed the segments that its drop markers name.
+/// Whether the replica awaits no state transfer, and has applied the ops up to its last purge or
+/// install.
+fn is_up_to_date(part: &Partition) -> bool {
+    !part.needs_state_transfer() && part.replica.commit_min() >= part.state.no_effect_through
+}
+
+/// Whether it has also removed the segments that its drop markers name.
 fn has_no_removal_pending(part: &Partition) -> bool {
-    !part.needs_state_transfer()
-        && part.replica.commit_min() >= part.state.no_effect_through
-        && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0
+    is_up_to_date(part) && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0
+}
+
+/// Whether a release can count on a checkpoint.
+pub(super) fn may_checkpoint(part: &Partition) -> bool {
+    is_up_to_date(part) && !part.manifest.has_uncertain_bytes
+}
+
+/// Whether a later checkpoint than `checkpoint` is possible, and would drain references.
+pub(super) fn can_drain_references(checkpoint: Op, part: &Partition) -> bool {
+    let target = CheckpointTarget::newest(part).map(|it| it.before_unfinished_drop(part).op);
+    let target = target.map_or(checkpoint, |op| op.max(checkpoint));
+    may_checkpoint(part) && part.references.ops().any(|op| op < target)
 }
 
 /// Returns the tick of the next check. All logs of a node check at the same ticks, because a

@@ -203,6 +203,7 @@ impl Features {
         conditions.features.compression = self.has(Feature::Compression);
         conditions.features.large_prepares = self.has(Feature::LargePrepares);
         conditions.features.kept_numbering = self.has(Feature::KeptNumbering);
+        conditions.features.placed_batches = self.has(Feature::PlacedBatches);
         // A single node needs no offset jumps. It records on disk how far it may assign offsets,
         // and continues from there after a loss.
         conditions.features.jumps = self.has(Feature::Jumps) && peers.iter().next().is_some();

@@ -15,6 +15,7 @@ use biplane_wire::{
 };
 
 use crate::damage::client::{Client, STREAM, partition};
+use crate::damage::scene::Batches;
 
 /// The node whose disk fails. It is the first primary, and a backup after its first restart.
 pub(super) const VICTIM: u8 = 0;
@@ -106,9 +107,13 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(seed: u64, nodes: u8) -> Self {
+        Self::with(seed, nodes, Batches::Logged)
+    }
+
+    pub(super) fn with(seed: u64, nodes: u8, batches: Batches) -> Self {
         let play = Play::with(seed, nodes, MachineKind::Planes, |options| {
             (options.clients, options.tiny_limits) = (0, true);
-            for setting in ["heldfor=300", "diskslow=0"] {
+            for setting in ["heldfor=300", "diskslow=0", batches.setting()] {
                 overrides::apply(options, setting).expect("a setting");
             }
         });

@@ -45,7 +45,7 @@ impl Trial<'_> {
         let (log, _guard) = Log::capture();
         let mut trial = Trial {
             case,
-            cluster: Cluster::new(case.seed, case.nodes),
+            cluster: Cluster::with(case.seed, case.nodes, case.batches),
             log,
             judged: 0,
         };
@@ -260,8 +260,8 @@ impl fmt::Display for Case {
         let (verb, path) = &self.access;
         write!(
             f,
-            "{} nodes, {verb:?} /{path}, {:?} after {}",
-            self.nodes, self.error, self.successes
+            "{} nodes, {:?}, {verb:?} /{path}, {:?} after {}",
+            self.nodes, self.batches, self.error, self.successes
         )
     }
 }

@@ -46,6 +46,8 @@ pub(crate) enum Feature {
     /// A purge keeps the numbering of a partition with consumers. A backup of 0.7.0 would restart
     /// it.
     KeptNumbering,
+    /// A prepare log may refer to a batch in a segment, which 0.7.0 would take for a prepare.
+    PlacedBatches,
     /// An HTTP token must name its cluster, which the tokens of 0.7.0 do not.
     NamedTokens,
     /// A partition can have more than 32 prepares in flight.
@@ -92,7 +94,7 @@ impl Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 23] = [
+    pub(super) const ALL: [Self; 24] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -109,6 +111,7 @@ impl Feature {
         Self::Compression,
         Self::LargePrepares,
         Self::KeptNumbering,
+        Self::PlacedBatches,
         Self::NamedTokens,
         Self::DeepPipelines,
         Self::TimedRoutes,
@@ -145,6 +148,7 @@ impl Feature {
             Self::Compression      => ("compression",          Requirement::Level(Level(5))),
             Self::LargePrepares    => ("large prepares",       Requirement::Level(Level(6))),
             Self::KeptNumbering    => ("kept numbering",       Requirement::Level(Level(6))),
+            Self::PlacedBatches    => ("placed batches",       Requirement::Level(Level(6))),
             Self::NamedTokens      => ("named tokens",         Requirement::Level(Level(6))),
             Self::DeepPipelines    => ("deep pipelines",       Roster),
             Self::TimedRoutes      => ("timed routes",         Majority),
