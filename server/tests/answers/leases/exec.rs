@@ -1,5 +1,7 @@
 //! `biplane consume --exec`.
 
+use std::time::{Duration, Instant};
+
 use serde_json::Value;
 
 use super::Shop;
@@ -112,4 +114,18 @@ fn a_run_without_follow_outlasts_the_lease_of_a_killed_worker() {
         output.status.success() && output.stdout == b"left",
         "{output:?}"
     );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_run_without_follow_outlasts_any_lease_that_a_silent_node_may_have() {
+    const LEASE: Duration = Duration::from_secs(15);
+    let mut shop = Shop::new(Setup::new(3), 1);
+    shop.send(0, &[b"only"]);
+    let backup = (shop.cluster.primary() + 1) % 3;
+    shop.cluster.kill(&[backup]);
+    let started = Instant::now();
+    let (code, told) = shop.exec("cat >>log", &[]);
+    assert_eq!((code, &*shop.written("log")), (0, "only"), "{told}");
+    assert!(started.elapsed() >= LEASE, "it has ended early");
 }
