@@ -378,7 +378,8 @@ fn growth(path: &Path, end: u64) -> u64 {
 
 /// Whether these are batches that `replica` took as the primary, which is where consumers poll.
 fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
-    matches!(data.last(), Some(Chunk::Body(prepare)) if prepare.command() == Command::Prepare
+    matches!(data.last(), Some(Chunk::Body(prepare) | Chunk::BodyRange(prepare, _))
+        if prepare.command() == Command::Prepare
         && prepare.header::<PrepareHeader>().frame.replica() == replica)
 }
 
