@@ -34,22 +34,23 @@ fn send_from(first: u128, mut client: RawClient, count: &AtomicU64) -> Vec<u128>
     (first..first + 40).take_while(is_acknowledged).collect()
 }
 
-fn read_ids(site: &mut Site, node: usize) -> Vec<u128> {
+/// Reads up to the id `last`, which a backup may not have applied yet.
+fn read_ids(site: &mut Site, node: usize, last: u128) -> Vec<u128> {
     let (mut client, mut ids) = (site.cluster.raw(node), Vec::new());
-    loop {
+    while !ids.contains(&last) {
         let next = ids.len() as u64;
         let polled = site.cluster.wait("a poll", |_| {
             let polled = client.poll(STREAM, TOPIC, 0, next, 10);
-            polled.map_err(|error| error.to_string())
+            let polled = polled.map_err(|error| error.to_string())?;
+            let has_messages = !polled.messages.is_empty();
+            has_messages.then_some(polled).ok_or(format!("{ids:?}"))
         });
-        if polled.messages.is_empty() {
-            return ids;
-        }
         for message in polled.messages {
             assert!(message.offset == ids.len() as u64 && message.payload == payload(message.id));
             ids.push(message.id);
         }
     }
+    ids
 }
 
 /// Whether the prepare logs of all nodes are much shorter than so many batches.
@@ -96,10 +97,10 @@ fn crash_under_load(site: &mut Site, rounds: u64, cut_power: impl Fn()) {
         let last = u128::from(round) + 1;
         site.send_body(&send_body(STREAM, TOPIC, 0, last, &payload(last)));
         acknowledged.push(last);
-        let ids = read_ids(site, primary);
+        let ids = read_ids(site, primary, last);
         assert!(acknowledged.iter().all(|id| ids.contains(id)), "{round}");
         for node in 0..3 {
-            assert_eq!(read_ids(site, node), ids, "{round}");
+            assert_eq!(read_ids(site, node, last), ids, "{round}");
             let log = site.cluster.log(node);
             assert!(!log.contains("damaged"), "{log}");
         }
