@@ -15,8 +15,8 @@ mod text;
 
 use std::collections::BTreeMap;
 
-pub use durability::ACCEPT_LOSS_ON_CRASH;
-pub(crate) use durability::resolve_durability;
+pub use durability::{ACCEPT_LOSS_ON_CRASH, CONVERSION, CONVERSION_RUNNING};
+pub(crate) use durability::{CONVERSION_FINISHED, DURABILITY_KEY, resolve_durability};
 pub use setting::{Compression, Durability, Setting};
 pub(crate) use stored::{
     ACCESS_GENERATION_KEY, PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths,
@@ -41,7 +41,12 @@ const PREALLOCATED_BYTES_MAX: u64 = 64 << 30;
 pub const REQUEST_PARTITIONS_MAX: u32 = 1_000;
 
 /// Keys of the catalogue that an update may carry.
-const UPDATABLE: [&str; 3] = ["compression_algorithm", "max_topic_size", "message_expiry"];
+const UPDATABLE: [&str; 4] = [
+    "compression_algorithm",
+    DURABILITY_KEY,
+    "max_topic_size",
+    "message_expiry",
+];
 
 /// Refuses every key, for streams and users, which accept no options.
 pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {

@@ -11,6 +11,7 @@ mod admission;
 mod config;
 mod confirmation;
 mod conflict;
+mod conversions;
 mod credential_ages;
 mod credentials;
 mod destructive_ops;

@@ -46,6 +46,7 @@
 
 mod backpressure;
 mod catch_up;
+pub(crate) mod conversion;
 mod disk;
 pub(crate) mod export;
 mod memory;
@@ -55,6 +56,7 @@ mod position;
 pub(crate) mod preconditions;
 mod prefetch;
 pub(crate) mod recency;
+mod roles;
 mod segment_repair;
 mod status;
 mod waking;
@@ -65,6 +67,7 @@ use biplane_wire::{
     Op, Operation, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed,
 };
 
+use self::conversion::Conversion;
 pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::LagStatus;
 use self::waking::WakeState;
@@ -81,7 +84,7 @@ use crate::format::poll_reply::PollReply;
 use crate::log::commit::CommitAction;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::io::{Output, PollQuery, RoleChange};
+use crate::node::io::{Output, PollQuery};
 use crate::node::problems::reasons::Halt;
 use crate::node::requests::preconditions::Terms;
 use crate::purge::Purge;
@@ -123,6 +126,10 @@ pub(crate) struct Group {
     pending_offer: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
+    /// The conversion to `persisted`, while it runs.
+    conversion: Option<Box<Conversion>>,
+    /// The peers that have said that they are converted.
+    converted_peers: vsr::ReplicaSet,
     wake_state: WakeState,
     /// What this replica knows of its lag, for read barriers.
     lag_status: LagStatus,
@@ -137,9 +144,11 @@ impl Group {
             && !self.part.state.lacks_messages()
     }
 
-    /// Whether client writes must be parked until this dormant partition has created its files.
+    /// Whether client writes must be parked, until this dormant partition has created its files or
+    /// a conversion has ended.
     pub(crate) fn parks_requests(&self) -> bool {
         !self.storage.superblock.has_files() && self.part.replica.is_primary()
+            || self.is_paused_for_conversion()
     }
 
     /// Starts a poll. It is answered at once unless it needs the disk.
@@ -194,11 +203,11 @@ impl Group {
         }
     }
 
-    /// Whether a frame has to be parked until this dormant partition has created its files. Frames
-    /// that bring no ops, such as those of an election with empty logs, pass.
+    /// Whether a frame has to be parked, for the same reasons. Frames that bring no ops, such as
+    /// those of an election with empty logs, pass.
     pub(crate) fn parks_frame(&self, frame: &ReplicaFrame) -> bool {
         match frame {
-            _ if self.storage.superblock.has_files() => false,
+            _ if self.storage.superblock.has_files() => self.parks_for_conversion(frame),
             ReplicaFrame::Commit(it) => it.header().commit() > Op::ZERO,
             ReplicaFrame::DoViewChange(it) => it.header().op() > Op::ZERO,
             ReplicaFrame::StartView(it) => it.header().op() > Op::ZERO,
@@ -215,7 +224,7 @@ impl Group {
 
     /// Handles a frame from the peer `from`.
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
-        if self.drops_prepare(&frame, cx) {
+        if self.drops_prepare(&frame, cx) || self.ignores_older_peer(from, &frame, cx) {
             return self.settle(cx);
         }
         let part = &mut self.part;
@@ -360,6 +369,7 @@ impl Group {
             self.clients.on_flush_without_space(&self.part, cx);
         }
         self.report_backlog(cx);
+        self.notice_conversion(cx);
     }
 
     /// Applies committed ops and prepares queued requests, until neither enables more of the other.
@@ -434,6 +444,9 @@ impl Group {
         }
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
             let header = *prepare.header::<PrepareHeader>();
+            if self.must_not_apply(&header) {
+                return;
+            }
             let part = &mut self.part;
             let is_unreserved =
                 |it: BatchHeader| it.meta().next_offset() > self.membership.reserved_until();
@@ -471,96 +484,6 @@ impl Group {
         }
     }
 
-    fn on_role(&mut self, role: vsr::RoleChange, cx: &mut Context) {
-        use vsr::RoleChange::{Backup, Primary};
-        let part = &self.part;
-        let is_normal = matches!(role, Primary { .. } | Backup { .. });
-        if is_normal {
-            cx.budgets.elections.ended(part.id(), cx.now);
-        }
-        self.repair.set_normal_since(is_normal.then_some(cx.now));
-        // The next op to apply may have changed, so the purge must find its marker again.
-        self.purge.forget_marker();
-        self.older_primary.on_role_change();
-        self.divergence_detector.on_role_change(&self.part);
-        self.on_elected(cx);
-        self.publish_role(cx);
-    }
-
-    /// Resets the state that depends on the role, and reports the new role to the host.
-    fn publish_role(&mut self, cx: &mut Context) {
-        let part = &mut self.part;
-        let out = &mut cx.scratch.vsr;
-        let group = part.id();
-        let is_primary = part.replica.is_primary();
-        part.replica
-            .set_cut_off(cx.is_cut_off, &mut part.state, out);
-        self.clients.on_role_change(is_primary, part);
-        if !is_primary {
-            cx.transfer_provider.withdraw(group);
-        }
-        // Repair forgets any batch that was refused for its offsets under the previous primary.
-        self.repair.forget_refusal(part);
-        let view = part.replica.view();
-        let primary = part.replica.primary();
-        cx.out.push(Output::Role(RoleChange {
-            group,
-            view,
-            primary,
-            is_primary,
-        }));
-    }
-
-    /// Handles a connection to a peer that came up or went down.
-    pub(crate) fn on_link_change(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
-        if connected {
-            self.storage.retention.on_peer_connected();
-        } else {
-            self.repair.on_peer_lost(replica);
-        }
-        self.step(vsr::Input::Peer { replica, connected }, cx);
-    }
-
-    /// Tells the replica that a quorum has lost its links to `peer`.
-    pub(crate) fn on_peer_gone(&mut self, peer: ReplicaId) {
-        self.part.replica.note_gone(peer);
-    }
-
-    pub(crate) fn limit_pipeline(&mut self, depth: u16) {
-        self.part.replica.limit_pipeline(depth);
-    }
-
-    /// Tells the replica which disconnected peers may still be connected to another node.
-    pub(crate) fn on_linked_elsewhere(&mut self, cx: &mut Context) {
-        self.part
-            .replica
-            .set_linked_elsewhere(cx.peers.linked_elsewhere);
-    }
-
-    /// Passes an input to the replica, and settles.
-    pub(crate) fn step(&mut self, input: vsr::Input, cx: &mut Context) {
-        self.part.step(input, cx);
-        self.settle(cx);
-    }
-
-    /// Tells the replica whether the node is cut off from a quorum.
-    pub(crate) fn on_cut_off(&mut self, cx: &mut Context) {
-        let Partition { replica, state, .. } = &mut self.part;
-        replica.set_cut_off(cx.is_cut_off, state, &mut cx.scratch.vsr);
-        self.settle(cx);
-    }
-
-    /// Starts a handover. With `is_final` this replica *retires*: it never becomes primary again.
-    pub(crate) fn hand_over(&mut self, is_final: bool, to: Option<ReplicaId>, cx: &mut Context) {
-        let Partition { replica, state, .. } = &mut self.part;
-        match to {
-            _ if is_final => replica.retire_to(to, state, &mut cx.scratch.vsr),
-            Some(to) => replica.hand_over_to(to, state, &mut cx.scratch.vsr),
-            None => replica.hand_over(state, &mut cx.scratch.vsr),
-        }
-        self.settle(cx);
-    }
-
     /// Applies a new spec: its options, purge generation, and the offset to delete segments up to.
     pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
         self.purge
@@ -568,13 +491,14 @@ impl Group {
         self.part
             .segments
             .set_segment_size(spec.options.segment_size);
-        self.part.spec = spec;
+        self.part.spec.update(spec);
         self.settle(cx);
     }
 
     /// Closes the group: releases its memory, and answers every client that waits.
     pub(crate) fn close(&mut self, cx: &mut Context) {
         cx.transfer_provider.forget(self.part.id());
+        cx.converting.remove(&self.part.id());
         self.part.evict_all(cx);
         self.storage.clear_backlog(cx);
         self.storage.deferred.end(&self.part, cx);

@@ -185,6 +185,7 @@ mod format {
     pub(crate) mod commit_mark;
     mod consumer_key;
     pub mod consumer_offsets;
+    pub(crate) mod conversion;
     pub(crate) mod fingerprint;
     pub mod gap;
     pub(crate) mod gap_runs;

@@ -13,6 +13,7 @@ mod health;
 
 mod calls;
 pub(crate) mod conditions;
+mod conversions;
 mod coordinator;
 mod export;
 pub(crate) mod handovers;
@@ -48,6 +49,7 @@ use biplane_wire::{
 };
 
 use self::calls::{call, look_up};
+use self::conversions::Conversions;
 use self::coordinator::Coordinator;
 use self::handovers::Handovers;
 use self::load::Load;
@@ -137,6 +139,7 @@ pub struct PartitionPlane {
     hash_scan: HashScan,
     load: Load,
     scrub: Scrub,
+    conversions: Conversions,
     /// The registered long polls.
     watches: Watches,
     read_barriers: ReadBarriers,
@@ -176,6 +179,7 @@ impl PartitionPlane {
             hash_scan: HashScan::default(),
             load: Load::default(),
             scrub: Scrub::default(),
+            conversions: Conversions::default(),
             watches: Watches::default(),
             read_barriers: ReadBarriers::default(),
         }
@@ -318,7 +322,9 @@ impl PartitionPlane {
                 let reply = OffsetReply { status, body };
                 return cx.out.push(Output::OffsetReply { token, reply });
             }
-            (Some(Slot::Running(group)), &Kind::Poll(query)) => {
+            (Some(Slot::Running(group)), &Kind::Poll(query))
+                if !(query.auto_commit && group.is_paused_for_conversion()) =>
+            {
                 let ((), next) = call(group, cx, |it, cx| it.poll(token, query, &terms, cx));
                 return self.reschedule(id, next);
             }
@@ -331,7 +337,7 @@ impl PartitionPlane {
             }
             // The group stays closed, so waiting would not help.
             (Some(Slot::Refused(_)), _) => return request.refuse(&mut cx.out),
-            (_, Kind::Write(_)) => {
+            (_, Kind::Write(_)) | (Some(Slot::Running(_)), _) => {
                 // A parked write is refused after `park_passes` whole periods of `reconcile_ticks`.
                 let period = cx.limits.reconcile_ticks.max(1);
                 opened_by.max((cx.now / period + 1 + u64::from(cx.limits.park_passes)) * period)
@@ -504,6 +510,7 @@ impl PartitionPlane {
         // transfer reads from it.
         self.tick_transfer_provider();
         self.tick_handovers();
+        self.tick_conversions();
         // Limit the list of possible data losses that the host has not collected.
         self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();

@@ -8,6 +8,7 @@
 
 mod batch_ids;
 mod checkpoint;
+pub(crate) mod conversion;
 mod error;
 pub(crate) mod file_state;
 mod gaps;
@@ -33,11 +34,12 @@ mod verify;
 use std::cell::OnceCell;
 
 use biplane_journal::{
-    DirEntry, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
+    DirEntry, DiskError, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
     SuperblockRecord, decode_superblock, load_superblock,
 };
 use biplane_wire::{Checksum, Op, PartitionKey, View};
 
+use self::conversion::FoundConversion;
 use self::error::Unreadable;
 use self::file_state::Sharing;
 use self::kept_commits::KeptCommits;
@@ -55,6 +57,7 @@ use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
+use crate::format::conversion::FILE_NAME as CONVERSION_FILE;
 use crate::format::marker::Marker;
 use crate::format::owner::OwnerRecord;
 use crate::format::paths::{self, INSTALL_BEGUN_FILE, Paths, sync_dir};
@@ -91,6 +94,15 @@ pub(crate) fn recover_with(
         return Recovered::empty(RecoveryOutcome::Refused { reason });
     };
     let paths = Paths::new(key);
+    let unavailable = |error: DiskError| {
+        let reason = error.to_string();
+        Recovered::empty(RecoveryOutcome::Unavailable { reason })
+    };
+    let conversion = match FoundConversion::read(spec, &paths, disk) {
+        Ok(conversion) => conversion,
+        Err(error) => return unavailable(error),
+    };
+    let spec = &spec.clone().of_folder(conversion.record());
     let recover = |disk: &dyn DiskView| {
         let folder = Folder {
             node,
@@ -104,6 +116,10 @@ pub(crate) fn recover_with(
             key,
         };
         let mut found = folder.recover();
+        found.conversion = conversion;
+        if conversion == FoundConversion::Damaged && found.outcome == RecoveryOutcome::Usable {
+            found.redundant_files.push(CONVERSION_FILE);
+        }
         // If the folder's files name no partition, only the registry can tell later whether it is
         // foreign.
         found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
@@ -125,10 +141,7 @@ pub(crate) fn recover_with(
         Some(kept) => kept.recover(paths.dir(), spec.is_new, disk, recover),
         None => Ok(recover(disk)),
     });
-    found.unwrap_or_else(|error| {
-        let reason = error.to_string();
-        Recovered::empty(RecoveryOutcome::Unavailable { reason })
-    })
+    found.unwrap_or_else(unavailable)
 }
 
 /// The inputs for the recovery of one partition folder. The submodules add its steps as methods.
@@ -191,10 +204,12 @@ impl Folder<'_> {
             let discard = removal::discard_removal_marker(self.paths.dir());
             found.fixups.extend(discard);
         }
+        let has_missed_switch = self.recover_conversion(&entries, &mut found);
         // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
-        found.is_amnesic = is_damaged && self.node.replica_count > 1;
+        found.is_amnesic = is_damaged && self.node.replica_count > 1 || has_missed_switch;
         let read = self.read_all(&mut found);
-        match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
+        let causes = (is_damaged, has_missed_switch);
+        match read.and_then(|()| self.replace_superblock(causes, &mut found)) {
             Ok(()) => found,
             // The deliberate bug treats a folder that cannot be read as damaged.
             Err(error) if error.is_damage() || biplane_vsr::mutated!(UnavailableIsDamaged) => {
@@ -236,11 +251,11 @@ impl Folder<'_> {
     }
 
     /// If the superblock or the prepare log is damaged, quarantines both, and plans a new
-    /// superblock that claims no log. The plane marks the replica as amnesic before it runs these
-    /// fixups.
+    /// superblock that claims no log. A replica that has missed a conversion needs only the latter.
+    /// The plane marks the replica as amnesic before it runs these fixups.
     fn replace_superblock(
         &self,
-        is_damaged: bool,
+        (is_damaged, has_missed_switch): (bool, bool),
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         if !is_damaged && !found.is_amnesic {
@@ -251,7 +266,10 @@ impl Folder<'_> {
             ..SuperblockRecord::fresh(self.node.journal())
         });
         let record = without_data(record);
-        for name in SUPERBLOCKS {
+        for name in SUPERBLOCKS
+            .iter()
+            .filter(|_| is_damaged || !has_missed_switch)
+        {
             self.quarantine_copy(name, 0..RECORD_BYTES_MAX, found)?;
         }
         self.quarantine(
@@ -342,6 +360,7 @@ impl Folder<'_> {
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
         let is_logged = has(&prepare_log::directory(self.spec));
         self.node.replica_count > 1
+            && self.spec.converted.is_none()
             && is_logged != has(CHECKPOINTS_FILE)
             && is_logged != self.has_prepare_log()
     }

@@ -11,6 +11,7 @@
 //! which also saves the ops above the checkpoint.
 
 pub(crate) mod checkpoints;
+mod conversion;
 mod deferral;
 mod early_sync;
 pub(crate) mod flush;

@@ -104,6 +104,7 @@ pub struct Puller {
     verified: BTreeSet<ManifestEntry>,
     prefix: Option<Box<SegmentPrefix>>,
     asks_for_sums: bool,
+    has_memory_log: bool,
     /// Whether a segment waits for [`Puller::admit_segments`].
     asks_before_segments: bool,
     paused: bool,
@@ -140,6 +141,7 @@ impl Puller {
             verified: BTreeSet::new(),
             prefix: None,
             asks_for_sums: false,
+            has_memory_log: false,
             asks_before_segments: false,
             paused: false,
             answer_delay: 0,
@@ -515,12 +517,13 @@ impl Puller {
     }
 
     fn open(&mut self, peer: ReplicaId, out: &mut Vec<PullOutput>) {
-        let drawn = self.nonces.draw();
-        let nonce = if self.asks_for_sums {
-            Mark::Sums.put(drawn)
-        } else {
-            drawn
-        };
+        let mut nonce = self.nonces.draw();
+        if self.asks_for_sums {
+            nonce = Mark::Sums.put(nonce);
+        }
+        if self.has_memory_log {
+            nonce = Mark::MemoryLog.put(nonce);
+        }
         self.attempt = Some(Attempt::new(nonce, peer));
         self.set_stage(Stage::AwaitingTarget, out);
         self.send_requests(out);

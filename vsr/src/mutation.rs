@@ -256,6 +256,22 @@ pub enum Bug {
     AckIgnoresStart,
     /// Partitions: an acknowledgement does not wait for the stores in flight.
     AckOvertakesStore,
+    /// Conversion: a log in memory continues above the switch marker.
+    MemoryPassesSwitch,
+    /// Conversion: a replica at the switch marker adopts a view that began above it.
+    SwitchInLongerView,
+    /// Conversion: a replica switches once it alone has synced the marker.
+    SwitchWithoutQuorum,
+    /// Conversion: a replica reports the marker as synced in a view that its checkpoint lacks.
+    SyncedInEarlierView,
+    /// Conversion: a converted replica answers the query of an election by position.
+    ConvertedAnswersPositions,
+    /// Conversion: a converted replica offers its state to one whose log is in memory.
+    ConvertedOffersToMemory,
+    /// Conversion: an offset jump follows the switch marker.
+    JumpFollowsSwitch,
+    /// Conversion: a start goes by the topic's options, and not by the partition's folder.
+    OptionsDecideDurability,
 }
 
 thread_local! {

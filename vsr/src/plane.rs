@@ -42,7 +42,8 @@ pub enum Promotion {
 /// The application that a replica serves: the metadata plane, or one partition.
 pub trait Plane {
     /// Returns how durably this prepare must be stored before it is acknowledged. The result may
-    /// depend only on the prepare and the topic's fixed policy, and must be the same on every call.
+    /// depend only on the prepare and the topic's policy, and may change only with
+    /// [`Replica::make_log_durable`](crate::Replica::make_log_durable).
     fn durability(&self, prepare: &PrepareHeader) -> Durability;
 
     /// Lets the plane write into the body of a new prepare on the primary, as a partition does with

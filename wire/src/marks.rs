@@ -29,6 +29,10 @@ pub enum Mark {
     Padding,
     /// The last piece of the run of padding in `offset` has arrived.
     Receipt,
+    /// A transfer whose receiver keeps its log in memory. It may have [`Mark::Sums`] too.
+    MemoryLog,
+    /// A notice about a partition's conversion to `persisted`.
+    Conversion,
 }
 
 impl Mark {
@@ -49,6 +53,8 @@ impl Mark {
             Self::Barrier => (b"biplane#", 0..128),
             Self::Padding => (b"biplane?", 0..128),
             Self::Receipt => (b"biplane=", 0..128),
+            Self::MemoryLog => (b"\0\0\0\0\0mem", 104..128),
+            Self::Conversion => (b"\0convert", 72..128),
         };
         let mask = u128::MAX >> (128 - bits.len()) << bits.start;
         nonce & !mask | u128::from(u64::from_be_bytes(*text)) << bits.start
@@ -71,6 +77,7 @@ impl Mark {
         let of_transfer = || find(&[Self::Heal, Self::Sums]);
         let of_query = || find(&Self::OF_QUERIES).or(find(&[Self::Query]));
         match header.frame.command() {
+            StateTransferTarget if Self::Conversion.is_in(nonce) => Some(Self::Conversion),
             RequestStateTransfer | StateTransferTarget => of_transfer().or_else(of_query),
             RequestStateChunk => of_transfer(),
             StateChunk => of_transfer().or(find(&Self::OF_NODES)),

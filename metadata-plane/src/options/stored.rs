@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
-use super::setting::{Compression, DEFAULTS, Durability, Setting};
+use super::durability::{ACCEPT_LOSS_ON_CRASH, CONVERSION, CONVERSION_RUNNING};
+use super::setting::{Compression, DEFAULTS, Durability, Setting, boolean};
 
 /// A key outside Apache Iggy's catalogue. It chooses whether one node leads all partitions of the
 /// topic (`gathered`), or the nodes take turns (`spread`). See chapter 12, section 20.
@@ -113,11 +114,12 @@ impl OptionsMap {
 
     /// Encodes the explicit or the derived entries that clients may see, ascending by key.
     pub fn block(&self, explicit: bool) -> Vec<u8> {
-        Self::encode(
-            self.entries.iter().filter(|(key, stored)| {
-                stored.explicit == explicit && *key != PROMPT_RETENTION_KEY
-            }),
-        )
+        let is_shown = |(key, stored): &(&String, &StoredOption)| match key.as_str() {
+            PROMPT_RETENTION_KEY => false,
+            CONVERSION => !explicit && self.is_converting(),
+            _ => stored.explicit == explicit,
+        };
+        Self::encode(self.entries.iter().filter(is_shown))
     }
 
     /// Encodes all entries but a user's hidden one, ascending by key.
@@ -162,6 +164,26 @@ impl OptionsMap {
     pub fn has_strict_retention(&self) -> bool {
         let stored = self.entries.get(RETENTION_MODE);
         stored.is_some_and(|mode| mode.value == STRICT.as_bytes())
+    }
+
+    /// Whether the topic converts from `replicated` to `persisted`, or has done so.
+    pub fn has_conversion(&self) -> bool {
+        self.entries.contains_key(CONVERSION)
+    }
+
+    /// Whether its conversion is unfinished.
+    pub fn is_converting(&self) -> bool {
+        let stored = self.entries.get(CONVERSION);
+        stored.is_some_and(|it| it.value == CONVERSION_RUNNING.as_bytes())
+    }
+
+    /// Whether the topic is `replicated`, although nobody is known to have chosen that, and no
+    /// conversion has begun.
+    pub fn is_replicated_by_default(&self) -> bool {
+        let stored = self.entries.get(ACCEPT_LOSS_ON_CRASH);
+        self.setting(super::DURABILITY_KEY) != Some(Setting::Durability(Durability::Persisted))
+            && !self.has_conversion()
+            && stored.and_then(|it| boolean(&it.field())) != Some(true)
     }
 
     /// Builds the stored options of a new topic, and returns them with the options that are also

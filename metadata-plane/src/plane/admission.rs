@@ -16,8 +16,8 @@ use super::MetadataPlane;
 use super::outcomes::Failure;
 use super::preconditions::Expected;
 use super::request_queue::Submission;
-use super::reused_request_numbers;
 use super::waiters::{ReplyTo, Waiter};
+use super::{conversions, reused_request_numbers};
 use crate::io::{Outcome, Output};
 use crate::options::Durability;
 use crate::preflight::{prepare_body_with, retention};
@@ -176,6 +176,14 @@ impl MetadataPlane {
             Ok(prepared) => prepared,
             Err(reason) => return out.push(Output::Evicted { token, reason }),
         };
+        // Each replica checks the permissions of this user when it applies the op, so the id comes
+        // from the session and not from the client's header.
+        let session = self.state_machine.client_table.get(header.client());
+        let user_id = session.map_or(u32::MAX, |session| session.user_id);
+        let body = match conversions::rewrite(self.state(), user_id, operation, &body) {
+            Ok(rewritten) => rewritten.map_or(body, Into::into),
+            Err(code) => return self.refuse(token, &header, code, out),
+        };
         // A request that sets a topic's expiry or size limit gets the internal option
         // `prompt_retention`. The topic's segments then roll before they are full, so that
         // retention can remove them sooner.
@@ -188,10 +196,7 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         let mut routed = header;
-        // Each replica checks the permissions of this user when it applies the op, so the id comes
-        // from the session and not from the client's header.
-        let session = self.state_machine.client_table.get(header.client());
-        routed.set_user_id(session.map_or(u32::MAX, |session| session.user_id));
+        routed.set_user_id(user_id);
         routed.set_operation(operation);
         routed.set_group(GroupId::METADATA);
         let request = framed(routed, &body);

@@ -11,7 +11,8 @@
 //! - A request whose preconditions (`Expected`) name the `created_at` of its target waits for every
 //!   update or deletion, and is then checked.
 //! - So does a change of the partition count, which a topic's options may forbid
-//!   (`fixed_partitions`). It also waits for a new topic or new permissions.
+//!   (`fixed_partitions`). It also waits for a new topic or new permissions, and so does an update
+//!   of a topic's durability (`conversions`).
 //! - A request that expects certain partitions also waits for every resize and purge.
 //! - A request that ends a user's access waits until the primary has deleted that user's tokens.
 //!
@@ -33,7 +34,7 @@ use biplane_wire::{
 use super::MetadataPlane;
 use super::preconditions::Expected;
 use super::stale_grants::Grant;
-use super::{access, fixed_partitions, preconditions};
+use super::{access, conversions, fixed_partitions, preconditions};
 use crate::io::Output;
 use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
@@ -75,6 +76,14 @@ impl MetadataPlane {
         logged.chain(self.waiters.operations()).any(predicate)
     }
 
+    /// Whether a proposal would enter the log at once. `is_in_flight` does not see the plane's own
+    /// proposals in the core's queue.
+    pub(super) fn prepares_at_once(&self) -> bool {
+        let in_flight = self.replica.op_head().0 - self.replica.commit_min().0;
+        self.replica.status().requests_queued == 0
+            && in_flight < self.config.limits.prepare_queue_depth.into()
+    }
+
     /// Whether there are stale grants that the primary may remove now. It does not while an Apache
     /// Iggy peer is connected, which might not apply an `UpdatePermissions` that no client made.
     fn can_remove_stale_grants(&self) -> bool {
@@ -98,7 +107,8 @@ impl MetadataPlane {
             || self.is_in_flight(is_ahead)
             || submission.expected.created_at.is_some()
                 && self.is_in_flight(preconditions::may_rebind_names)
-            || fixed_partitions::resizes(operation)
+            || (fixed_partitions::resizes(operation)
+                || conversions::sets_durability(operation, submission.request.body()))
                 && self.is_in_flight(fixed_partitions::depends_on)
             || submission.expected.expects_partitions()
                 && self.is_in_flight(|other| {
@@ -232,11 +242,8 @@ impl MetadataPlane {
         }
         let operation = Operation::UpdatePermissions;
         let request = RequestNumber(0);
-        // The op must enter the log at once: `is_in_flight` does not see the plane's own proposals
-        // in the core's queue. Client id 0 marks an op that the primary proposes itself.
-        if self.replica.status().requests_queued == 0
-            && self.replica.op_head().0 - self.replica.commit_min().0
-                < self.config.limits.prepare_queue_depth.into()
+        // Client id 0 marks an op that the primary proposes itself.
+        if self.prepares_at_once()
             && let Some((grants, body)) = self.stale_grants.next_removal(&self.state_machine.state)
             && self.propose(operation, ClientId(0), 0, request, &body)
         {

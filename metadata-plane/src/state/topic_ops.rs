@@ -165,6 +165,7 @@ impl MetadataState {
                 topic.settings(),
                 options.has_prompt_retention(),
                 options.has_strict_retention(),
+                options.has_conversion(),
             )
         };
         let before = effective_options(topic);

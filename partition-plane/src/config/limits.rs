@@ -222,8 +222,8 @@ pub enum DurabilityPolicy {
     Persisted,
 }
 
-/// The options of a topic that apply to its partitions. A partition keeps its two durability
-/// policies for ever.
+/// The options of a topic that apply to its partitions. Its two durability policies change only by
+/// a [conversion](crate::Log::converts).
 ///
 /// Begin a new log from [`Self::persisted`]. [`Self::default`] has the protocol's values for
 /// options that were never set, and so acknowledges from memory.
@@ -271,11 +271,6 @@ impl TopicOptions {
             durability: DurabilityPolicy::Persisted,
             ..Self::default()
         }
-    }
-
-    pub(crate) fn has_durability_of(&self, other: &Self) -> bool {
-        self.durability == other.durability
-            && self.consumer_offset_durability == other.consumer_offset_durability
     }
 
     /// Whether either policy is `Persisted`, so that ops need the prepare log (chapter 06 section

@@ -4,8 +4,8 @@
 
 use biplane_wire::{GroupId, View};
 
-use super::limits::TopicOptions;
-use super::spec::GroupSpec;
+use super::limits::{DurabilityPolicy, TopicOptions};
+use super::spec::{ConversionStage, GroupSpec};
 
 /// The description of one partition. Apart from `has_same_disk`, it must be equal on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,12 +49,17 @@ pub struct Log {
     /// that finds no trace of the log then votes at once, without first recovering it from its
     /// peers.
     pub has_same_disk: bool,
+    /// Whether a log that was created as `Replicated` converts to `Persisted`. The host sets this
+    /// for good, and changes the policy in `options` once the log [is
+    /// persisted](crate::PartitionPlane::is_persisted) on every node.
+    pub converts: bool,
 }
 
-/// The refusal to change a durability policy of an existing log. The policies decide which files
-/// its replicas keep, and how they elect a primary.
+/// The refusal to change a durability policy of an existing log without a
+/// [conversion](Log::converts). The policies decide which files its replicas keep, and how they
+/// elect a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the durability of {group} is fixed: create another log, and copy the messages")]
+#[error("the durability of {group} can change only by a conversion to persisted")]
 #[non_exhaustive]
 pub struct DurabilityChange {
     /// The log.
@@ -77,12 +82,20 @@ impl Log {
             is_preallocating: false,
             is_spread: false,
             has_same_disk: false,
+            converts: false,
         }
     }
 
     /// Converts to the plane's own description. `is_new` says that the partition is being created
     /// right now.
     pub(crate) fn spec(&self, is_new: bool) -> GroupSpec {
+        use DurabilityPolicy::{Persisted, Replicated};
+        let options = &self.options;
+        let conversion = match (options.durability, options.consumer_offset_durability) {
+            (Replicated, Replicated) if self.converts => ConversionStage::Running,
+            (Persisted, Replicated) if self.converts => ConversionStage::Finished,
+            _ => ConversionStage::NotWanted,
+        };
         GroupSpec {
             group: self.group,
             created_revision: self.created_revision,
@@ -91,6 +104,8 @@ impl Log {
             options: self.options.clone(),
             purge_generation: self.purge_generation,
             deleted_up_to: self.deleted_up_to,
+            conversion,
+            converted: None,
         }
     }
 }

@@ -5,7 +5,8 @@ use biplane_journal::Identity;
 use biplane_vsr as vsr;
 use biplane_wire::{ClusterId, GroupId, ReplicaId, View};
 
-use super::limits::{Limits, TopicOptions};
+use super::limits::{DurabilityPolicy, Limits, TopicOptions};
+use crate::format::conversion::ConversionRecord;
 
 /// The configuration from which a plane is built.
 #[derive(Debug, Clone)]
@@ -68,10 +69,63 @@ pub(crate) struct GroupSpec {
     /// when metadata came by state transfer, the group may have run elsewhere for a long time. If
     /// its folder is missing then, the replica asks its peers before it takes part.
     pub(crate) is_new: bool,
-    /// Options of the topic.
+    /// Options of the topic. Once the folder was read, `durability` is that of this replica.
     pub(crate) options: TopicOptions,
     /// Committed purge generation.
     pub(crate) purge_generation: u64,
     /// Sealed segments up to this offset are to be deleted (chapter 06 section 15.2); 0 for none.
     pub(crate) deleted_up_to: u64,
+    pub(crate) conversion: ConversionStage,
+    /// Set if this replica was converted, or began after the conversion.
+    pub(crate) converted: Option<ConversionRecord>,
+}
+
+/// How far the conversion of a topic to `persisted` has come, as the host says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConversionStage {
+    NotWanted,
+    Running,
+    /// Every node has converted the partition.
+    Finished,
+}
+
+impl GroupSpec {
+    pub(crate) fn set_converted(&mut self, record: ConversionRecord) {
+        self.converted = Some(record);
+        self.options.durability = DurabilityPolicy::Persisted;
+    }
+
+    /// Returns the spec of a replica whose folder has this record of a conversion.
+    pub(crate) fn of_folder(mut self, record: Option<ConversionRecord>) -> Self {
+        let is_finished = self.conversion == ConversionStage::Finished;
+        match record.or(is_finished.then(ConversionRecord::default)) {
+            Some(record) => self.set_converted(record),
+            None if self.converted.take().is_some() => {
+                self.options.durability = DurabilityPolicy::Replicated;
+            }
+            None => {}
+        }
+        self
+    }
+
+    /// Whether `next` changes no durability policy, other than by a conversion.
+    pub(crate) fn may_become(&self, next: &Self) -> bool {
+        let (old, new) = (&self.options, &next.options);
+        // If the offsets are `persisted`, the messages already go through the prepare log.
+        let only_renames = old.needs_prepare_log() && new.durability == DurabilityPolicy::Persisted;
+        old.consumer_offset_durability == new.consumer_offset_durability
+            && (old.durability == new.durability
+                || only_renames
+                || self.converted.is_some()
+                || next.conversion == ConversionStage::Finished)
+    }
+
+    /// Applies the host's update, which does not change how this replica stores its log.
+    pub(crate) fn update(&mut self, mut next: Self) {
+        next.converted = self.converted;
+        if next.options.needs_prepare_log() != self.options.needs_prepare_log() {
+            next.options.durability = self.options.durability;
+        }
+        *self = next;
+    }
 }

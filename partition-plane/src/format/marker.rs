@@ -24,6 +24,10 @@ const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 const STRICT_DROP: ConsumerKey = ConsumerKey::Group(u32::MAX - 4);
 /// The request number that marks a roll.
 const ROLL: u64 = 1 << 63;
+/// The request numbers of a conversion's markers. They have the key of a no-op, so that an older
+/// release takes them for one.
+const PAUSE: u64 = ROLL + 1;
+const SWITCH: u64 = ROLL + 2;
 /// The size of the body of a delete whose identifiers are all numbers.
 const DELETE_BYTES: usize = 25;
 
@@ -45,6 +49,10 @@ pub(crate) enum Marker {
     /// Continues the messages at this offset, one offset lease beyond the previous end. This avoids
     /// reusing the offsets of messages that may have been lost.
     Jump { to: u64 },
+    /// Begins a conversion to `persisted`. Only a switch marker or a jump may follow it.
+    Pause,
+    /// Ends the log in memory. Only replicas with a prepare log have later ops.
+    Switch,
 }
 
 impl Marker {
@@ -76,6 +84,8 @@ impl Marker {
                 below: number,
                 is_strict: request.key == STRICT_DROP,
             }),
+            NO_OP if number == PAUSE => Some(Self::Pause),
+            NO_OP if number == SWITCH => Some(Self::Switch),
             NO_OP => Some(Self::NoOp),
             _ => None,
         }
@@ -97,6 +107,8 @@ impl Marker {
             Self::Drop { below, .. } => (DROP_OR_ROLL, below),
             Self::Roll => (DROP_OR_ROLL, ROLL),
             Self::Jump { to } => (JUMP, to),
+            Self::Pause => (NO_OP, PAUSE),
+            Self::Switch => (NO_OP, SWITCH),
         };
         own_request::frame(group, number, key, None)
     }
@@ -109,16 +121,35 @@ impl Marker {
         }
     }
 
-    /// Whether a prepare is a roll. It is the only marker that can be recognised by its header
-    /// alone.
-    pub(crate) fn is_roll(header: &PrepareHeader) -> bool {
-        is_delete_by_server(header.operation(), header.client()) && header.request().0 == ROLL
+    /// Returns the marker in a prepare, if it is one of those that the header alone identifies.
+    #[inline]
+    fn of_header(header: &PrepareHeader) -> Option<Self> {
+        let marker = match header.request().0 {
+            ROLL => Self::Roll,
+            PAUSE => Self::Pause,
+            SWITCH => Self::Switch,
+            _ => return None,
+        };
+        is_delete_by_server(header.operation(), header.client()).then_some(marker)
     }
 
-    /// Rebuilds the prepare of a roll from its header, which is all that remains after a restart.
-    pub(crate) fn restore_roll(header: &PrepareHeader) -> Option<Message> {
-        Self::is_roll(header)
-            .then(|| Message::from_parts(*header, Self::Roll.request_frame(header.group()).body()))
+    pub(crate) fn is_roll(header: &PrepareHeader) -> bool {
+        Self::of_header(header) == Some(Self::Roll)
+    }
+
+    pub(crate) fn is_pause(header: &PrepareHeader) -> bool {
+        Self::of_header(header) == Some(Self::Pause)
+    }
+
+    pub(crate) fn is_switch(header: &PrepareHeader) -> bool {
+        Self::of_header(header) == Some(Self::Switch)
+    }
+
+    /// Rebuilds the prepare of such a marker from its header, which is all that remains after a
+    /// restart.
+    pub(crate) fn restore(header: &PrepareHeader) -> Option<Message> {
+        let request = Self::of_header(header)?.request_frame(header.group());
+        Some(Message::from_parts(*header, request.body()))
     }
 }
 
@@ -132,13 +163,15 @@ fn is_delete_by_server(operation: Operation, client: ClientId) -> bool {
 mod tests {
     use super::*;
 
-    const STORED: [(Marker, u32, u64); 6] = [
+    const STORED: [(Marker, u32, u64); 8] = [
         (purge_7(0), 0xffff_ffff, 7),
         (Marker::NoOp, 0xffff_fffe, 1),
         (drop_below_8(false), 0xffff_fffd, 8),
         (drop_below_8(true), 0xffff_fffb, 8),
         (Marker::Roll, 0xffff_fffd, 1 << 63),
         (Marker::Jump { to: 9 }, 0xffff_fffc, 9),
+        (Marker::Pause, 0xffff_fffe, (1 << 63) + 1),
+        (Marker::Switch, 0xffff_fffe, (1 << 63) + 2),
     ];
 
     const fn purge_7(start: u64) -> Marker {

@@ -9,6 +9,7 @@ use biplane_vsr::{self as vsr, Plane as _};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader, StateTransferTargetHeader, Typed};
 
 use super::Group;
+use crate::format::conversion::Notice;
 use crate::format::marker::Marker;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::log::partition::Partition;
@@ -69,14 +70,17 @@ impl Group {
         }
     }
 
-    /// Handles a `StateTransferTarget` frame, which answers either a peer query or a request for
-    /// state.
+    /// Handles a `StateTransferTarget` frame, which is the notice of a conversion, or answers a
+    /// peer query or a request for state.
     pub(super) fn on_transfer_target(
         &mut self,
         from: ReplicaId,
         target: &Typed<StateTransferTargetHeader>,
         cx: &mut Context,
     ) {
+        if let Some(notice) = Notice::decode(target.header()) {
+            return self.on_notice(from, notice, cx);
+        }
         // An offer waits until the local segments that it lists have digests, so that equal
         // segments need not be fetched.
         if !self.on_query_answer(target.header(), cx) && !self.delay_offer_for_digests(from, target)
@@ -138,6 +142,9 @@ impl Group {
         // An Apache Iggy peer never sends a query for positions.
         if vsr::PeerQuery::is_for_positions(request) {
             cx.peers.mark_current_release(from);
+        }
+        if self.refuses_memory_log(from, request, cx) {
+            return;
         }
         // Before a handover, the primary queries for replicas that could take over. One that lacks
         // data or a primary (`unready`) does not answer, so that it is not chosen.

@@ -152,6 +152,9 @@ impl Group {
             storage.log.create(part, cx);
         }
         self.purge.on_file(done, part, cx);
+        if let Some(conversion) = &mut self.conversion {
+            conversion.on_file(done, cx);
+        }
         if self
             .transfer
             .install()
@@ -306,7 +309,9 @@ impl Group {
 
     /// Whether all committed data is written, and also synced if the node is about to stop.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.storage.is_flushed(&self.part) && !self.are_files_locked()
+        self.storage.is_flushed(&self.part)
+            && !self.are_files_locked()
+            && !self.conversion.as_ref().is_some_and(|it| it.is_writing())
     }
 
     /// Deletes the segments that have expired, or that a client asked to delete. It runs before a

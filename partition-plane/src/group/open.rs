@@ -21,6 +21,7 @@ use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
+use crate::format::marker::Marker;
 use crate::format::segment_manifest::ScrubPosition;
 use crate::format::tail_log::Record;
 use crate::log::acks::WithholdReason;
@@ -74,6 +75,10 @@ impl Group {
         }
         let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
+        if in_memory {
+            // An interrupted conversion may have recorded a checkpoint in the superblock.
+            boot.commit_min = Op::ZERO;
+        }
         let superblock =
             Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
         if let Some(checkpoint) = recovered.checkpoint.as_ref().filter(|_| in_memory) {
@@ -191,6 +196,8 @@ impl Group {
             pending_offer: None,
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
             lag_status: LagStatus::Unknown,
+            conversion: None,
+            converted_peers: vsr::ReplicaSet::EMPTY,
             wake_state: WakeState::new(cx.now),
             part,
         };
@@ -257,6 +264,7 @@ fn resume(
     let mut resume = vsr::Resume::default();
     let checkpoint = recovered.checkpoint.take();
     resume.is_detached = checkpoint.is_none();
+    resume.is_last = Some(Marker::is_switch);
     if let Some(checkpoint) = &checkpoint {
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
         resume.applied = checkpoint.header.as_deref().copied();

@@ -130,6 +130,9 @@ impl Group {
             membership: _,
             torn_folders: _,
             lag_status: _,
+            converted_peers: _,
+            // The plane ticks a conversion itself.
+            conversion: _,
             // This stores the result.
             wake_state: _,
         } = self;

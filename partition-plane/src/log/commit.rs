@@ -71,9 +71,7 @@ impl Partition {
                     CommitAction::Purge { generation, start }
                 }
                 Some(Marker::Jump { to }) => self.check_jump(op, to),
-                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => {
-                    CommitAction::Apply
-                }
+                _ => CommitAction::Apply,
             };
         }
         let Some(batch) = BatchHeader::read(prepare.body()) else {
@@ -213,7 +211,7 @@ impl Partition {
             None => match Marker::of(header, entry.message.body()) {
                 Some(Marker::Jump { to }) => new_bytes = self.apply_jump(&mut entry, to),
                 Some(Marker::Drop { below, is_strict }) => self.apply_drop(op, below, is_strict),
-                Some(Marker::Roll) => {}
+                Some(Marker::Roll | Marker::Pause | Marker::Switch) => {}
                 Some(Marker::Purge { .. } | Marker::NoOp) | None => {
                     self.apply_offset(header, entry.message.body());
                 }

@@ -15,6 +15,7 @@ use super::state::LogState;
 use super::stats::PartitionStats;
 use crate::config::options::{Loss, LossCause};
 use crate::config::spec::GroupSpec;
+use crate::format::marker::Marker;
 use crate::format::paths::Paths;
 use crate::format::segments::{FlushPlan, Segment, Segments};
 use crate::format::tail_log::Incarnation;
@@ -166,11 +167,27 @@ impl Partition {
         request: FrameBuffer,
         cx: &mut Context,
     ) -> vsr::Admission {
+        if self.ends_at_conversion_marker() && !vsr::mutated!(MemoryPassesSwitch) {
+            let reason = vsr::Refusal::Full;
+            return vsr::Admission::Refused { request, reason };
+        }
         // This time becomes the timestamp of the prepare.
         let stamp = cx.stamp_micros();
         let out = &mut cx.scratch.vsr;
         self.replica
             .admit(request, token, stamp, &mut self.state, out)
+    }
+
+    /// Whether a log in memory ends with the pause marker or the switch marker of a conversion.
+    #[inline]
+    pub(crate) fn ends_at_conversion_marker(&self) -> bool {
+        let replica = &self.replica;
+        let head = || match replica.op_head() {
+            op if op == replica.commit_min() => replica.applied_header(),
+            op => replica.log().header(op),
+        };
+        self.state.has_memory_log()
+            && head().is_some_and(|it| Marker::is_pause(it) || Marker::is_switch(it))
     }
 
     /// Advances `commit_min` to `op`, after a state transfer has installed the state as of that op.

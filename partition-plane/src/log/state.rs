@@ -197,7 +197,7 @@ impl LogState {
             Some(Marker::Jump { to }) => self
                 .unapplied
                 .jump(header.op(), self.lease.skipped_by_jump(to)),
-            Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => return,
+            _ => return,
         }
         self.recompute_next_offset();
     }

@@ -46,6 +46,8 @@ pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
         options: TopicOptions::default(),
         purge_generation: 0,
         deleted_up_to: 0,
+        conversion: crate::config::spec::ConversionStage::NotWanted,
+        converted: None,
     };
     let boot = vsr::Boot::empty(match replica_count {
         1 => vsr::Start::Single,

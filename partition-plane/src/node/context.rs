@@ -129,6 +129,9 @@ pub(crate) struct Context {
     /// The bytes that each group has loaded from the disk or from parked frames, since the host
     /// last asked. The host cannot see this growth of memory in its inputs.
     pub(crate) loaded_bytes: BTreeMap<GroupId, usize>,
+    /// The groups with a running conversion, and whether each had paused its writes at the last
+    /// tick.
+    pub(crate) converting: BTreeMap<GroupId, bool>,
     pub(crate) scratch: Scratch,
     pub(crate) work: WorkCounts,
     /// The last token that was issued.
@@ -197,6 +200,7 @@ impl Context {
             fingerprints: Fingerprints::default(),
             resident_total: 0,
             loaded_bytes: BTreeMap::new(),
+            converting: BTreeMap::new(),
             scratch: Scratch::default(),
             work: WorkCounts::default(),
             tokens: 0,

@@ -81,6 +81,9 @@ pub struct Conditions {
     /// Every log that ran on this node before this start was created at or before this topology
     /// revision. Damage that the start found in the shared files cannot affect newer logs.
     pub past_revision: Option<u64>,
+    /// Whether the [conversion](crate::Log::converts) of a log may begin. A host that knows its
+    /// peers' state allows it only while all are healthy. One that has begun goes on.
+    pub may_convert: bool,
     /// Whether a stop has put all shared commits in place. `SharedCommits::tick` sets it.
     pub(crate) are_commits_closed: bool,
 }
@@ -111,6 +114,7 @@ impl Conditions {
             others_scrubbing: 0,
             host_surveys_topics: false,
             past_revision: None,
+            may_convert: true,
             are_commits_closed: false,
         }
     }
@@ -200,6 +204,9 @@ pub struct Features {
     /// A replica with a prepare log writes a large batch only to its segment, and logs a reference
     /// to it, which 0.7.0 cannot read. Otherwise it writes the batch to both.
     pub placed_batches: bool,
+    /// The peers that run a release without [conversions](crate::Log::converts). None begins beside
+    /// them, and they neither vote nor lead in a converted log.
+    pub peers_without_conversion: ReplicaSet,
 }
 
 impl Features {
@@ -216,6 +223,7 @@ impl Features {
         large_prepares: true,
         kept_numbering: true,
         placed_batches: true,
+        peers_without_conversion: ReplicaSet::EMPTY,
     };
 }
 

@@ -178,6 +178,10 @@ impl PartitionPlane {
         preferred
             .filter(|it| gathers && may_lead(it))
             .or(lead.successor())
+            .filter(|node| {
+                let running = self.running(group);
+                !running.is_some_and(|it| it.excludes(*node, &self.cx))
+            })
     }
 
     pub(super) fn change_disk_full(&mut self, is_full: bool) {

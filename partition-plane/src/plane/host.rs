@@ -78,7 +78,8 @@ impl PartitionPlane {
     ///
     /// # Errors
     ///
-    /// The options have another durability policy than the log. Nothing is updated then.
+    /// The options have another durability policy than the log, which does not
+    /// [convert](Log::converts). Nothing is updated then.
     pub fn update(&mut self, log: Log, out: &mut Outputs) -> Result<(), DurabilityChange> {
         if self.slots.contains_key(&log.group) {
             let spec = log.spec(false);
@@ -204,6 +205,7 @@ impl PartitionPlane {
         self.loss_detector.past_revision = conditions.past_revision;
         self.cx.is_closed_to_writes = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
+        self.allow_conversions(conditions);
         if is_by_host {
             self.cx.disk.renew_grant(conditions.disk_grant);
         }

@@ -14,7 +14,6 @@ use biplane_journal::{
 };
 use biplane_wire::{
     Checksum, GroupId, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare,
-    xxh3,
 };
 
 pub use self::sealed::{SEGMENT_TABLE_FILE, SealedSegment, host_queue, sealed_segments};
@@ -38,7 +37,7 @@ use crate::format::tail_log::Record;
 use crate::node::shared_files::bundle::SharedFiles;
 use crate::node::shared_files::rows::REGISTRY_FILE;
 use crate::recovery::file_state::Damage;
-use crate::recovery::{self, Recovered, RecoveryOutcome};
+use crate::recovery::{self, Recovered, RecoveryOutcome, prepare_log};
 
 /// Bytes of a segment that are read at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -217,6 +216,7 @@ impl<'a> StoppedNode<'a> {
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         // A folder that an interrupted removal or creation has left behind does not count.
         self.shared.mark_leftovers_stale(spec, &mut found);
+        let spec = &found.replica_spec(spec.clone());
         let records = self.tail_log_records(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         if !stopped_cleanly && self.may_lose_writes(spec) && found.faults.suspects.is_empty() {
@@ -236,7 +236,7 @@ impl<'a> StoppedNode<'a> {
         }
         let tail = self.damaged_segment_end(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
-        let log = Damage::of_file(spec.group, recovery::prepare_log::directory(spec));
+        let log = Damage::of_file(spec.group, prepare_log::directory(spec));
         if !stopped_cleanly && self.lacks_committed_ops(spec, &found) && !damage.contains(&log) {
             damage.push(log);
         }
@@ -348,6 +348,7 @@ impl<'a> StoppedNode<'a> {
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.mark_leftovers_stale(spec, &mut found);
+        let spec = &found.replica_spec(spec.clone());
         let records = self.tail_log_records(spec, &mut found);
         if let RecoveryOutcome::Quarantine { reason, .. }
         | RecoveryOutcome::Refused { reason }
@@ -468,11 +469,10 @@ pub fn restored_files(
     if node.replica_count > 1 && spec.options.needs_prepare_log() {
         record.commit_max = RESTORED_OP;
         record.checkpoint_op = RESTORED_OP;
-        let frame = checkpoint_prepare(node, spec, view, contents.end).to_vec();
-        // The prepare log has one record: the prepare, followed by its checksum.
-        let sealed = [&frame[..], &xxh3(&frame).to_le_bytes()].concat();
-        let name = format!("prepares-{}/prepares.wal", spec.created_revision);
-        files.push((name, sealed));
+        let prepare = checkpoint_prepare(node, spec, view, contents.end);
+        let folder = prepare_log::directory(spec);
+        let name = format!("{folder}/{}", prepare_log::FILE_NAME);
+        files.push((name, prepare_log::file_with(&prepare)));
     } else if node.replica_count > 1 {
         let mut checkpoint = Checkpoint {
             view,

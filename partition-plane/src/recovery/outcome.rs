@@ -5,12 +5,14 @@ use biplane_journal::{DiskOp, DiskPath, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, View};
 
+use super::conversion::FoundConversion;
 use super::file_state::{Faults, SegmentManifest};
 use super::orphan_folders::Disposal;
 use super::prepare_log::RecoveredLog;
 use super::scan::BatchId;
 use super::tail_log;
 use super::torn_folders::TornFolder;
+use crate::config::spec::GroupSpec;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
@@ -118,6 +120,7 @@ pub struct Recovered {
     /// Whether `purge.floor` says that this purge has finished.
     pub(super) is_purge_finished: bool,
     pub(crate) log: RecoveredLog,
+    pub(crate) conversion: FoundConversion,
     /// Whether an install was interrupted. Parts of both the old and the new state may be missing.
     pub(crate) is_install_unfinished: bool,
     /// The checkpoint at which a replica without a prepare log restarts, or `None` if it has no
@@ -138,8 +141,8 @@ pub struct Recovered {
     pub(crate) receipts: Vec<u8>,
     /// The disk ops that must run, in order, before the replica starts.
     pub(crate) fixups: Vec<DiskOp>,
-    /// The disk ops that remove the kept commits. They run after all others, so that a crash cannot
-    /// hide a loss before its offsets are skipped.
+    /// The disk ops that remove the kept commits, or the checkpoints of a converted folder. They
+    /// run after all others, so that a crash cannot hide a loss before it is recorded.
     pub(crate) last_fixups: Vec<DiskOp>,
     /// The writes among the fixups that apply the kept commits.
     pub(crate) kept_commits: Vec<DiskOp>,
@@ -204,6 +207,7 @@ impl Recovered {
             purge_floor: None,
             is_purge_finished: false,
             log: RecoveredLog::default(),
+            conversion: FoundConversion::None,
             is_install_unfinished: false,
             // A replica without files has acknowledged nothing, so it has forgotten nothing.
             checkpoint: Some(Checkpoint {
@@ -234,6 +238,12 @@ impl Recovered {
             lost_messages_end: None,
             skipped_from: None,
         }
+    }
+
+    /// Returns `spec` with the durability of the replica that opens this folder.
+    pub(crate) fn replica_spec(&self, spec: GroupSpec) -> GroupSpec {
+        let is_kept = self.outcome == RecoveryOutcome::Usable;
+        spec.of_folder(self.conversion.record().filter(|_| is_kept))
     }
 
     /// Adds a reason to the report of what is quarantined.

@@ -10,13 +10,16 @@ use biplane_journal::{
     LogScope, QueueId, Reference, Wal, WalConfig, WalOutput, Witnessing,
 };
 use biplane_vsr::LogEntry;
-use biplane_wire::{Message, Op, PrepareHeader};
+use biplane_wire::{Message, Op, PrepareHeader, xxh3};
 
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
 use crate::format::segments;
+
+/// The name of the log in its directory.
+pub(crate) const FILE_NAME: &str = "prepares.wal";
 
 /// Why a prepare log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -56,11 +59,10 @@ impl RecoveredLog {
         options: &RecoveryOptions,
         out: &mut Vec<WalOutput>,
     ) -> Result<Wal, LogError> {
-        let found = match &self.found {
-            Some(found) => found,
-            None => &journal::recover_witnessed(&config, witnessing(options), &NoFiles, Op::ZERO)?,
-        };
-        Ok(Wal::open(config, found, out))
+        match &self.found {
+            Some(found) => Ok(Wal::open(config, found, out)),
+            None => open_new(config, None, options, out),
+        }
     }
 
     /// Returns the intact prepares above `applied`.
@@ -160,22 +162,57 @@ pub(crate) fn config(
     Ok(config)
 }
 
-/// An empty disk, from which a partition that starts without a log recovers an empty one.
-struct NoFiles;
+/// Returns the path of a partition's log.
+pub(crate) fn path(paths: &Paths, spec: &GroupSpec) -> DiskPath {
+    let folder = paths.file(&directory(spec));
+    folder.join(FILE_NAME).expect("the name is allowed")
+}
 
-impl DiskView for NoFiles {
-    fn len(&self, _path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        Ok(None)
+/// Returns the content of a log whose only record is `prepare`: its frame and that frame's checksum.
+pub(crate) fn file_with(prepare: &Message) -> Vec<u8> {
+    let frame = prepare.to_vec();
+    [&frame[..], &xxh3(&frame).to_le_bytes()].concat()
+}
+
+/// Opens a log that has no file yet, or one whose `only` record was just written.
+pub(crate) fn open_new(
+    config: WalConfig,
+    only: Option<&Message>,
+    options: &RecoveryOptions,
+    out: &mut Vec<WalOutput>,
+) -> Result<Wal, LogError> {
+    let disk = KnownFile(only.map(|prepare| (config.path.clone(), file_with(prepare))));
+    let floor = only.map_or(Op::ZERO, |it| it.header::<PrepareHeader>().op());
+    let found = journal::recover_witnessed(&config, witnessing(options), &disk, floor)?;
+    Ok(Wal::open(config, &found, out))
+}
+
+/// A disk with at most one file, whose content is known. A running group must not block on the real
+/// one.
+struct KnownFile(Option<(DiskPath, Vec<u8>)>);
+
+impl KnownFile {
+    fn get(&self, path: &DiskPath) -> Option<&[u8]> {
+        let (_, bytes) = self.0.as_ref().filter(|(known, _)| known == path)?;
+        Some(bytes)
+    }
+}
+
+impl DiskView for KnownFile {
+    fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
+        Ok(self.get(path).map(|bytes| bytes.len() as u64))
     }
 
-    fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
-        let verb = DiskVerb::Read;
-        let path = path.clone();
-        Err(DiskError {
-            verb,
-            path,
+    fn read(&self, path: &DiskPath, offset: u64, buffer: &mut [u8]) -> Result<usize, DiskError> {
+        let bytes = self.get(path).ok_or_else(|| DiskError {
+            verb: DiskVerb::Read,
+            path: path.clone(),
             kind: DiskErrorKind::NotFound,
-        })
+        })?;
+        let rest = bytes.get(offset as usize..).unwrap_or_default();
+        let len = rest.len().min(buffer.len());
+        buffer[..len].copy_from_slice(&rest[..len]);
+        Ok(len)
     }
 
     fn list(&self, _path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {

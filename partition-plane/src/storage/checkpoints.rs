@@ -350,6 +350,15 @@ impl Checkpoints {
         }
     }
 
+    /// Appends an entry in which the position is in `view`, unless it is there already.
+    pub(super) fn set_view(&mut self, view: View, part: &Partition, cx: &mut Context) {
+        if let Some(state) = self.state.as_mut().filter(|state| state.view < view) {
+            (state.view, state.log_view) = (view, view.max(state.log_view));
+            self.unwritten.get_or_insert_default();
+            self.append(part, cx);
+        }
+    }
+
     /// Declares the unchanged, fully written state to be that of the applied op. The next sync
     /// round replaces the file.
     pub(crate) fn restart_at_applied_op(&mut self, generation: u64, part: &mut Partition) {

@@ -21,6 +21,7 @@ use crate::node::context::Context;
 use crate::node::disk::io_sequence::{IoSequence, Progress};
 use crate::node::disk::queues::Queues;
 use crate::node::shared_files::rows::DormantViews;
+use crate::recovery::conversion::FoundConversion;
 use crate::recovery::orphan_folders::Disposal;
 use crate::recovery::{Recovered, RecoveryOutcome, without_data};
 
@@ -201,6 +202,10 @@ fn fixup_steps(
         owner.history_id = owner.history_id.or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
     }
+    let has_record = recovered.outcome == RecoveryOutcome::Usable
+        && matches!(recovered.conversion, FoundConversion::Intact(_));
+    let unrecorded = spec.converted.filter(|_| !has_record);
+    steps.extend(unrecorded.map(|record| record.write(paths, spec.created_revision)));
     let folder_replacements = folder_replacements(spec, cx);
     if recovered.folder_replacements != folder_replacements {
         steps.extend(replacement_steps(paths, folder_replacements));

@@ -123,7 +123,7 @@ impl Superblock {
     }
 
     /// Makes the next write record `op` as the checkpoint, unless the checkpoint is already higher.
-    pub(super) fn advance_checkpoint(&mut self, op: Op) {
+    pub(crate) fn advance_checkpoint(&mut self, op: Op) {
         self.checkpoint = self.checkpoint.max(op);
     }
 
@@ -287,6 +287,8 @@ impl Superblock {
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
         let owner = cx.folder_owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
+        let converted = part.spec.converted;
+        steps.extend(converted.map(|record| record.write(&part.paths, row.revision)));
         // Record the purge generation, so that a restart does not purge the new messages.
         steps.extend(opening::generation_step(
             &part.paths,

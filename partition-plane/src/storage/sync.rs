@@ -151,6 +151,11 @@ impl Syncer {
         self.round.is_some()
     }
 
+    /// Whether no round is running or scheduled.
+    pub(super) fn is_idle(&self) -> bool {
+        self.round.is_none() && self.due.is_none()
+    }
+
     pub(super) fn is_forced(&self) -> bool {
         self.is_forced
     }

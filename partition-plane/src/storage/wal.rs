@@ -28,7 +28,7 @@ use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::Output;
 use crate::node::problems::reasons::Halt;
-use crate::recovery::prepare_log::{self, RecoveredLog};
+use crate::recovery::prepare_log;
 
 /// The prepare log of a group, if it has one, and the progress of its checkpoints.
 pub(crate) struct PrepareLog {
@@ -68,18 +68,25 @@ impl PrepareLog {
 
     /// Creates the log of a group that was dormant, and appends the ops that have waited for it.
     pub(crate) fn create(&mut self, part: &mut Partition, cx: &mut Context) {
-        let mut opening = Vec::new();
-        let queue = part.queues.prepare_log();
-        let wal = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue)
-            .and_then(|config| RecoveredLog::default().open(config, &cx.options, &mut opening))
-            .expect(
-                "a partition's path leaves space for the log's, and an empty log reads no file",
-            );
-        *self = Self::new(Some(wal), part);
-        self.call(part, cx, |_, outputs| outputs.append(&mut opening));
+        self.open(None, part, cx);
         for prepare in Vec::from_iter(part.replica.log().iter().cloned()) {
             self.append(prepare, part, cx);
         }
+    }
+
+    /// Opens the log that a conversion has written, with `switch` as its only record.
+    pub(crate) fn open_with(&mut self, switch: &Message, part: &mut Partition, cx: &mut Context) {
+        self.open(Some(switch), part, cx);
+    }
+
+    fn open(&mut self, only: Option<&Message>, part: &mut Partition, cx: &mut Context) {
+        let mut opening = Vec::new();
+        let queue = part.queues.prepare_log();
+        let wal = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue)
+            .and_then(|config| prepare_log::open_new(config, only, &cx.options, &mut opening))
+            .expect("a partition's path leaves space for the log's, and a new log reads no file");
+        *self = Self::new(Some(wal), part);
+        self.call(part, cx, |_, outputs| outputs.append(&mut opening));
     }
 
     pub(crate) fn wake(&self) -> u64 {

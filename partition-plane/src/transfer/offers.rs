@@ -465,13 +465,13 @@ fn offer(
         user_id: it.user_id,
         committed_window: it.window,
     });
-    // After a restart, the prepare of a roll marker has to be rebuilt from its header.
+    // After a restart, the prepare of a marker has to be rebuilt from its header.
     let prepare = part
         .replica
         .log()
         .get(commit_op)
         .cloned()
-        .or_else(|| Marker::restore_roll(part.replica.applied_header()?));
+        .or_else(|| Marker::restore(part.replica.applied_header()?));
     if prepare.as_ref().map_or(0, |it| it.size()) > cx.peers.prepare_bytes_max() {
         return None;
     }

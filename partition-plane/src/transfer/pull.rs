@@ -203,6 +203,7 @@ impl Transfer {
     ) {
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.puller.ask_before_segments(cx.disk.compresses);
+        self.puller.declare_memory_log(part.state.has_memory_log());
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
         self.plan(part, cx);

@@ -30,6 +30,7 @@
 //! | `settings` | what happens if the number of nodes, the key or the root user differs |
 //! | `features` | which features all nodes understand, and when the feature level rises |
 //! | `freeze` | the phase of `biplane freeze`, which stops all writes before a cluster is copied |
+//! | `conversions` | when `replicated` topics convert to `persisted`, and when that is done |
 //! | `disk_health` | whether a node with a hung disk withdraws, so that its peers replace it |
 //! | `leadership` | which node should be the primary of the groups |
 //! | `heartbeats` | whether reports replace most heartbeats of idle partitions |
@@ -97,6 +98,7 @@
 
 mod clock;
 mod commands;
+mod conversions;
 mod disk_health;
 mod features;
 mod freeze;
@@ -118,6 +120,8 @@ use biplane_vsr::{ReplicaSet, mutated};
 use biplane_wire::{Command, ReplicaId};
 
 use self::clock::Clock;
+pub(super) use self::conversions::ConversionReport;
+use self::conversions::Conversions;
 use self::disk_health::DiskHealth;
 pub(super) use self::features::Feature;
 use self::features::Features;
@@ -156,6 +160,7 @@ pub(super) struct Agreement {
     settings: SharedSettings,
     features: Features,
     pub(super) freezing: Freezing,
+    conversions: Conversions,
     disk_health: DiskHealth,
     leadership: Leadership,
     heartbeats: CoalescedHeartbeats,
@@ -181,6 +186,7 @@ impl Agreement {
             history: ClusterHistory::read(disk, metadata),
             features: Features::read(disk),
             freezing: Freezing::read(disk),
+            conversions: Conversions::default(),
             disk_health: DiskHealth::default(),
             leadership: Leadership::default(),
             heartbeats: CoalescedHeartbeats::default(),
@@ -343,6 +349,9 @@ impl Agreement {
 
     /// Records deleted partitions, whose queued frames must be dropped before the next barrier.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
+        if matches!(change, TopologyChange::TopicUpdated { .. }) {
+            self.conversions.on_topology_change();
+        }
         self.incarnations.on_topology_change(change);
     }
 
@@ -405,6 +414,8 @@ impl Agreement {
         conditions.past_revision = metadata.past_revision();
         // Under a freeze the planes also refuse the writes that already wait for capacity.
         conditions.is_closed = self.freezing.admission().is_frozen();
+        let own = metadata.replica().config().replica;
+        conditions.may_convert = Conversions::may_begin(&self.peers, &self.features, own);
         self.leadership.fill_conditions(&mut conditions);
         self.heartbeats.fill_conditions(&mut conditions);
         conditions

@@ -31,6 +31,7 @@
 //! - `offsets/*/*.deleted`: the tombstone of a deleted consumer offset.
 //! - `*.zst`: the compressed form of the segment without that suffix.
 //! - `checkpoints`: which op the segments of a partition without a prepare log are the result of.
+//! - `durability`: exists in a partition that was converted to `persisted`.
 //! - `owner`: the incarnation and the history that a partition's folder belongs to.
 //! - `refills`: how often the node has replaced a lost folder of the partition.
 //! - `install.begun`: exists while an install is unfinished.
@@ -255,6 +256,8 @@ pub static FILE_KINDS: &[FileKind] = &[
         ["the checksum of `purge.floor`", "the other file", "the other file, or the log"]),
     kind("P/owner P/receipts", Role::Derived,
         [CHECKSUM, NORMAL, "written again"]),
+    kind("P/durability", Role::Derived,
+        [CHECKSUM, "the prepare log, or the topic's options", "written again"]),
     kind("P/refills P/install.begun", Role::State,
         ["`partitions.known`", "`partitions.known`", PEERS]),
     kind("P/*.staging P/*.staging.zst", Role::Scratch,

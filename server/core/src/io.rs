@@ -87,6 +87,8 @@ pub enum Input {
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
+    /// Whether so many inodes are free that the node may use some for conversions.
+    SpareInodes(bool),
     /// The state of the driver's compression of segments.
     Compressor {
         /// Whether it is working off a backlog. While disk space is short, catching up then waits.

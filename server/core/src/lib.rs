@@ -148,6 +148,7 @@ pub struct Core {
     user_updates: u64,
     is_disk_full: bool,
     lacks_inodes: bool,
+    has_spare_inodes: bool,
     backlog: Backlog,
     disk_failures: DiskFailures,
     space: disk_space::DiskSpace,
@@ -170,6 +171,7 @@ impl Core {
         // skip the cost of `dispatch`.
         match input {
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
+            Input::SpareInodes(has_spare) => self.has_spare_inodes = has_spare,
             Input::Compressor { is_busy, room } => self.space.set_compressor(is_busy, room),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::Unwritten(bytes) if !self.shards.has_waiting_polls() => {
@@ -233,6 +235,7 @@ impl Core {
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::Compressor { is_busy, room } => self.space.set_compressor(is_busy, room),
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
+            Input::SpareInodes(has_spare) => self.has_spare_inodes = has_spare,
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::SinceBoot(micros) => self.shards.set_since_boot(micros),
             Input::Syncs(totals) => self.backlog.set_sync_totals(totals),

@@ -224,6 +224,7 @@ impl Monitor {
             drained: false,
             freeze: Default::default(),
             feature_level: Default::default(),
+            conversion: Default::default(),
             encryption_keys: Vec::new(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
@@ -279,6 +280,7 @@ impl super::Core {
         CoreReport {
             drained: self.agreement.is_drained(),
             freeze: self.freeze_report(),
+            conversion: self.conversion_report(),
             feature_level: self
                 .agreement
                 .level_report(self.metadata.replica().config()),

@@ -160,6 +160,7 @@ impl Core {
             user_updates: 0,
             is_disk_full: false,
             lacks_inodes: false,
+            has_spare_inodes: true,
             backlog,
             disk_failures: Default::default(),
             space: disk_space::DiskSpace::default(),

@@ -1,5 +1,5 @@
 //! The periodic work that needs the metadata and all shards at once: the check of readiness, and
-//! the node's part in retention.
+//! the node's part in retention and in conversions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +33,9 @@ impl Core {
         for input in inputs.unwrap_or_default() {
             self.queue_shard(input);
             self.run(out);
+        }
+        if !self.stop.is_stopping() {
+            self.check_conversions(out);
         }
     }
 }

@@ -92,6 +92,8 @@ pub struct Policy {
     /// With more partitions than this, heartbeats are coalesced: the node's reports replace ("vouch
     /// for") most heartbeats of idle partitions.
     pub vouches_above: usize,
+    /// The ticks for which the node announces an automatic conversion before it agrees to it.
+    pub conversion_delay_ticks: u64,
     /// `cluster.front`: the address of a load balancer, which clients of the binary protocol are
     /// told as the address of every node.
     pub(crate) shared_address: Option<crate::config::Front>,
@@ -215,6 +217,7 @@ impl Setup {
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
                 vouches_above: 64,
+                conversion_delay_ticks: config.partition.conversion_delay.ticks().into(),
                 shared_address: config.front(),
                 is_encrypted: false,
                 is_folder_in_memory: false,

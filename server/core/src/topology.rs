@@ -60,7 +60,7 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
 fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
-    let mut log = group_spec(spec, policy.size_divisor);
+    let mut log = group_spec(spec, metadata.state(), policy.size_divisor);
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
     // Primaries are not spread if clients reach all nodes through one load balancer
@@ -77,16 +77,18 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
 
 /// Returns all partitions, as a node that starts on `state` opens them.
 pub fn group_specs(state: &MetadataState) -> Vec<Log> {
-    let specs = state.topology().map(|spec| group_spec(&spec, 1));
+    let specs = state.topology().map(|spec| group_spec(&spec, state, 1));
     specs.collect()
 }
 
-fn group_spec(spec: &PartitionSpec, divisor: u64) -> Log {
+fn group_spec(spec: &PartitionSpec, state: &MetadataState, divisor: u64) -> Log {
     let options = topic_options(&spec.settings, spec.partitions_count, divisor);
     let mut log = Log::new(spec.group, spec.created_revision, options);
     log.created_view = spec.created_view;
     log.purge_generation = spec.purge_generation;
     log.deleted_up_to = spec.deleted_up_to_offset;
+    let topic = state.streams().topic_by_id(spec.stream, spec.topic);
+    log.converts = topic.is_some_and(|topic| topic.options.has_conversion());
     log
 }
 

@@ -33,6 +33,12 @@ impl Puller {
         self.asks_for_sums = is_wanted && self.config.plane == PlaneKind::Partition;
     }
 
+    /// Whether the next attempts say that the owner keeps its log in memory. A peer whose group has
+    /// moved to logs on disk then makes no offer.
+    pub fn declare_memory_log(&mut self, has_memory_log: bool) {
+        self.has_memory_log = has_memory_log;
+    }
+
     /// Whether the download of each segment waits until [`Puller::admit_segments`] allows it, so
     /// that the owner can first find space for it. That wait never times out.
     pub fn ask_before_segments(&mut self, is_wanted: bool) {

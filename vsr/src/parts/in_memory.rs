@@ -15,11 +15,12 @@
 //! continued without ops that it applied, or it is unknown which ops produced that state. It then
 //! accepts no prepare until the primary's state is installed.
 
-use biplane_wire::{Op, ReplicaId, View};
+use biplane_wire::{Op, PrepareHeader, ReplicaId, View};
 
 use super::commit::Applied;
 use super::views::Views;
 use crate::log::{Log, has_parent};
+use crate::mutation::mutated;
 use crate::peer_query::Position;
 use crate::quorum::ReplicaSet;
 
@@ -80,6 +81,8 @@ pub(crate) struct InMemory {
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
     pub(crate) peers_with_positions: ReplicaSet,
+    /// See [`Resume::is_last`](crate::Resume::is_last).
+    pub(crate) is_last: Option<fn(&PrepareHeader) -> bool>,
 }
 
 impl InMemory {
@@ -144,6 +147,7 @@ impl InMemory {
         while let Some(next) = log.header(contiguous_op.next())
             && (contiguous_op > applied.op
                 || applied.identity.is_none_or(|it| has_parent(next, it)))
+            && (!self.ends_at(contiguous_op, log, applied) || mutated!(MemoryPassesSwitch))
         {
             contiguous_op = contiguous_op.next();
         }
@@ -156,6 +160,15 @@ impl InMemory {
             self.forgot_in = None;
             self.outranked = Default::default();
         }
+    }
+
+    /// Whether `op` is the last one that a log in memory may have.
+    pub(crate) fn ends_at(&self, op: Op, log: &Log, applied: &Applied) -> bool {
+        let of_applied = applied.header.as_ref().filter(|_| op == applied.op);
+        let header = log.header(op).or(of_applied);
+        header
+            .zip(self.is_last)
+            .is_some_and(|(it, is_last)| is_last(it))
     }
 
     /// Whether the position includes `op` of `view`, so that the replica may acknowledge it.

@@ -63,6 +63,7 @@ use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, StateTransferTargetHe
 
 use super::{Context, Replica};
 use crate::log::Trust;
+use crate::mutation::mutated;
 use crate::parts::commit::Applied;
 use crate::parts::in_memory::{ElectedByPosition, InMemory};
 use crate::peer_query::{Membership, Standing};
@@ -404,6 +405,7 @@ impl Replica {
     pub(super) fn prepare_loss_marker<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let elected = self.controls.election_result;
         if elected.is_some_and(|outcome| outcome.may_have_lost)
+            && (!self.is_at_end_of_memory_log() || mutated!(JumpFollowsSwitch))
             && let Some(request) = cx.plane.after_loss(self.config.group)
         {
             let op = self.prepare_request(request, None, cx);

@@ -35,6 +35,10 @@ pub struct Resume {
     pub is_member: bool,
     /// Whether the plane has state, and it is unknown which ops produced it.
     pub is_detached: bool,
+    /// Recognises an op after which the group continues with [durable
+    /// logs](Replica::make_log_durable). The replica acknowledges no later op, and begins no view
+    /// with a [request after a loss](Plane::after_loss) above it.
+    pub is_last: Option<fn(&PrepareHeader) -> bool>,
 }
 
 impl Replica {
@@ -56,6 +60,7 @@ impl Replica {
         // Choose an id for this boot, so that answers to its probes differ from older ones.
         self.ensure_incarnation();
         let mut in_memory = Box::new(InMemory::new(view, self.commit_min()));
+        in_memory.is_last = resume.is_last;
         if !resume.is_member || resume.is_detached {
             in_memory.end_membership(self.view());
         }
@@ -89,7 +94,35 @@ impl Replica {
             prepares: stored.map(|stored| stored.message.clone()).collect(),
             is_member: self.is_member(),
             is_detached: self.is_detached(),
+            is_last: self.in_memory.as_ref().and_then(|it| it.is_last),
         }
+    }
+
+    /// Declares that the log is durable from now on, and that its file has `applied`, the prepare
+    /// of the applied op. The caller must know that every later view contains that op.
+    ///
+    /// It returns `false` and changes nothing unless the replica is a Normal member whose log ends
+    /// at that op. The caller must then open the replica again from its files.
+    #[must_use]
+    pub fn make_log_durable(&mut self, applied: &Message) -> bool {
+        let header = applied.header::<PrepareHeader>();
+        let is_ready = self.is_normal()
+            && self.is_member()
+            && !self.is_transferring()
+            && self.applied_identity() == Some(header.frame.checksum())
+            && [self.op_head, self.commit_max()] == [header.op(); 2]
+            && self.log.get(header.op()).is_some()
+            && !self.log.has_entry_from(header.op().next());
+        if is_ready {
+            self.in_memory = None;
+        }
+        is_ready
+    }
+
+    /// Whether the head is the last op that a log in memory may have.
+    pub(super) fn is_at_end_of_memory_log(&self) -> bool {
+        let ends = |it: &InMemory| it.ends_at(self.op_head, &self.log, self.commit.applied());
+        self.in_memory.as_deref().is_some_and(ends)
     }
 
     /// Whether the replica remembers all that it acknowledged, and so votes.

@@ -129,6 +129,8 @@ mod tests {
             options: Default::default(),
             purge_generation: 0,
             deleted_up_to: 0,
+            conversion: crate::config::spec::ConversionStage::NotWanted,
+            converted: None,
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct Peers {
     pub(crate) all_support_large_prepares: bool,
     /// Whether all replicas understand a purge marker that keeps the numbering.
     pub(crate) all_support_kept_numbering: bool,
+    /// The peers whose release may keep the log of a converted partition in memory.
+    pub(crate) without_conversion: ReplicaSet,
     disconnected: ReplicaSet,
     current_release: ReplicaSet,
     older: ReplicaSet,
@@ -49,6 +51,7 @@ impl Peers {
             all_support_sums: false,
             all_support_large_prepares: false,
             all_support_kept_numbering: false,
+            without_conversion: ReplicaSet::EMPTY,
             disconnected: ReplicaSet::EMPTY,
             current_release: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,

@@ -59,6 +59,8 @@ fn spec(is_new: bool) -> GroupSpec {
         options: TopicOptions::default(),
         purge_generation: 0,
         deleted_up_to: 0,
+        conversion: crate::config::spec::ConversionStage::NotWanted,
+        converted: None,
     }
 }
 

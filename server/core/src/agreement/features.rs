@@ -146,7 +146,7 @@ impl Features {
 
     /// Returns the level in use. A level counts once this node has stored it. Level 1 counts at
     /// once, because a slow or full disk must not make a partition reuse offsets.
-    fn level(&self) -> Level {
+    pub(super) fn level(&self) -> Level {
         let durable = self.record_file.stored().level;
         durable.max(self.record.level.min(Level::FIRST))
     }
@@ -204,6 +204,9 @@ impl Features {
         conditions.features.large_prepares = self.has(Feature::LargePrepares);
         conditions.features.kept_numbering = self.has(Feature::KeptNumbering);
         conditions.features.placed_batches = self.has(Feature::PlacedBatches);
+        let needed = Feature::Conversions.name_and_requirement().1.build_level();
+        let older = self.record.builds().filter(|(_, build)| *build < needed);
+        conditions.features.peers_without_conversion = older.map(|(node, _)| node).collect();
         // A single node needs no offset jumps. It records on disk how far it may assign offsets,
         // and continues from there after a loss.
         conditions.features.jumps = self.has(Feature::Jumps) && peers.iter().next().is_some();

@@ -15,7 +15,9 @@ use biplane_wire::{ReplicaFrame, ReplicaId};
 
 pub(super) use self::peer::{Peer, Relation, Support};
 use self::peer::{PeerKind, PeerState};
-use super::report::{Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings};
+use super::report::{
+    Condition, ConversionStatus, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings,
+};
 use crate::Output;
 use crate::level::{Level, LevelRecord};
 use crate::network::{Moment, OutboundLinks, RoundTrips};
@@ -172,6 +174,19 @@ impl Peers {
         if std::mem::replace(&mut self.own.freeze, status) != status {
             self.expedite_reports();
         }
+    }
+
+    /// Sets this node's part in conversions. Mere progress waits for the next regular report.
+    pub(super) fn set_conversion(&mut self, status: Option<ConversionStatus>) {
+        let decisive = |it: &ConversionStatus| {
+            let finished = it.topics.iter().filter(|it| it.converted == it.partitions);
+            let finished = Vec::from_iter(finished.copied());
+            (it.is_ready, it.has_room, it.is_due, finished)
+        };
+        if self.own.conversion.as_ref().map(decisive) != status.as_ref().map(decisive) {
+            self.expedite_reports();
+        }
+        self.own.conversion = status;
     }
 
     /// Sets the history. The origin, the id and the Paxos ballot, by which the nodes choose the id,

@@ -5,6 +5,7 @@
 //! default. Fields that are rarely set are omitted, because every link carries a report in each
 //! report interval.
 
+mod conversion_status;
 mod freeze_status;
 mod history_status;
 mod origin;
@@ -17,6 +18,7 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::conversion_status::{ConversionStatus, TopicProgress};
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub use self::origin::Origin;
@@ -186,6 +188,9 @@ pub(super) struct Report {
     /// The sender's part in the last freeze; `None` if it knows of none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<FreezeStatus>,
+    /// The sender's part in conversions; `None` if no topic converts or is due to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) conversion: Option<ConversionStatus>,
     /// The keys that the cluster has used; `None` if that is only the key in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) used_keys: Option<UsedKeys>,

@@ -146,6 +146,7 @@ impl Core {
             clock,
             settings,
             features,
+            conversions,
             ..
         } = &self.agreement;
         let replica = self.metadata.replica();
@@ -154,6 +155,7 @@ impl Core {
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
+            warnings.extend(conversions.warning());
             warnings.extend(self.clients.eviction.warning(self.tick));
             let tokens = self.expiring_tokens();
             warnings.extend(crate::clients::expiry_warning(&tokens, self.wall_micros));

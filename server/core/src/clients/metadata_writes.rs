@@ -121,6 +121,9 @@ fn check_and_submit(
     if options::sets_strict_retention(operation, body) {
         step.require_feature(Feature::StrictRetention, ErrorCode::InvalidOptionValue)?;
     }
+    if step.metadata.begins_conversion(operation, body) {
+        step.require_feature(Feature::Conversions, ErrorCode::InvalidOptionValue)?;
+    }
     // An administrator's request may act on the password, tokens or access of another user.
     let target_user = on_behalf::target_user(&info, body);
     let owner = match target_user {

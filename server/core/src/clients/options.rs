@@ -110,7 +110,7 @@ pub fn describe(
 /// Returns the flags of an option, which say whether an update may change or reset it.
 pub fn flags(key: &str) -> u8 {
     match key {
-        "name" | "username" | "status" => UPDATABLE,
+        "name" | "username" | "status" | DURABILITY => UPDATABLE,
         "message_expiry" | "max_topic_size" | RETENTION_MODE => UPDATABLE | RESETTABLE,
         KEY_SOURCE => READ_ONLY,
         _ => 0,

@@ -444,6 +444,12 @@ const CORE: &[Key] = &[
          equal on all nodes",
     ),
     key(
+        "partition.conversion_delay",
+        Duration,
+        "\"1h\"",
+        "time before replicated topics that have not opted out convert to persisted",
+    ),
+    key(
         "partition.flush_delay",
         Duration,
         "\"200ms\"",

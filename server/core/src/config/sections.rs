@@ -296,6 +296,8 @@ pub struct Partition {
     pub transfer_artifact_bytes_max: ConfigSize,
     /// Durability of new topics: `persisted` or `replicated`.
     pub default_durability: String,
+    /// Time before `replicated` topics that have not opted out convert to `persisted`.
+    pub conversion_delay: ConfigDuration,
     /// Longest time that a committed message stays in memory only.
     pub flush_delay: ConfigDuration,
     /// Longest time that a written message of a `replicated` topic stays unsynced.

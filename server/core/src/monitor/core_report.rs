@@ -17,6 +17,7 @@ use super::catch_up::{CatchUp, CatchUpWork};
 use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
+use crate::agreement::ConversionReport;
 use crate::audit::REASONS;
 use crate::disk::DiskReport;
 use crate::freeze::FreezeReport;
@@ -50,6 +51,7 @@ pub struct CoreReport {
     /// The state of a freeze.
     pub freeze: FreezeReport,
     pub feature_level: LevelReport,
+    pub conversion: ConversionReport,
     /// The status of each key for encryption at rest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encryption_keys: Vec<KeyReport>,

@@ -141,6 +141,7 @@ impl Node {
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
+            self.step(Input::SpareInodes(self.space.has_spare_inodes()));
             self.step(Input::DiskRoom(self.space.space_for_messages()));
             let (is_busy, room) = (self.compressor.is_busy(), self.space.jobs().room());
             self.step(Input::Compressor { is_busy, room });

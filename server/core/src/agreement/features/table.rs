@@ -50,6 +50,8 @@ pub(crate) enum Feature {
     PlacedBatches,
     /// An HTTP token must name its cluster, which the tokens of 0.7.0 do not.
     NamedTokens,
+    /// A `replicated` topic can convert to `persisted`. 0.7.0 would ignore its prepare logs.
+    Conversions,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -94,7 +96,7 @@ impl Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 24] = [
+    pub(super) const ALL: [Self; 25] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -113,6 +115,7 @@ impl Feature {
         Self::KeptNumbering,
         Self::PlacedBatches,
         Self::NamedTokens,
+        Self::Conversions,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -150,6 +153,7 @@ impl Feature {
             Self::KeptNumbering    => ("kept numbering",       Requirement::Level(Level(6))),
             Self::PlacedBatches    => ("placed batches",       Requirement::Level(Level(6))),
             Self::NamedTokens      => ("named tokens",         Requirement::Level(Level(6))),
+            Self::Conversions      => ("conversions",          Requirement::Level(Level(6))),
             Self::DeepPipelines    => ("deep pipelines",       Roster),
             Self::TimedRoutes      => ("timed routes",         Majority),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected),

@@ -28,6 +28,7 @@ const OWN_KEYS: [&str; 25] = [
     "encryption.retired_keys",
     "cluster.first_boot_waits_for_all_nodes",
     "partition.default_durability",
+    "partition.conversion_delay",
     "partition.flush_delay",
     "partition.sync_delay",
     "partition.min_free_space",

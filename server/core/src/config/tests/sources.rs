@@ -307,6 +307,7 @@ fn the_keys_that_bound_a_loss_have_safe_defaults() {
     assert!(cluster.first_boot_waits_for_all_nodes);
     assert_eq!(partition.flush_delay, ConfigDuration::from_millis(200));
     assert_eq!(partition.sync_delay, ConfigDuration::from_millis(5000));
+    assert_eq!(partition.conversion_delay.0.as_secs(), 3_600);
     assert_eq!(partition.min_free_space, None);
     assert_eq!(partition.scrub_rate, ConfigSize(8 << 20));
     assert_eq!(

@@ -74,6 +74,7 @@ fn report(groups: usize) -> NodeReport {
         drained: false,
         freeze: Default::default(),
         feature_level: Default::default(),
+        conversion: Default::default(),
         disk: Default::default(),
         view_changes: Default::default(),
         possible_losses: 3,

@@ -95,6 +95,11 @@ impl Usage {
             .is_some_and(|inodes| inodes.free <= min_free(inodes.total))
     }
 
+    /// Whether a tenth of the inodes is free.
+    fn has_spare_inodes(self) -> bool {
+        self.inodes.is_none_or(|it| it.free >= it.total / 10)
+    }
+
     /// What messages may still take. Half of the minimum stays for all other files, and for
     /// backups whose disks are a little fuller. A minimum of 0 turns the check off.
     fn space_for_messages(self, configured: Option<u64>) -> Option<u64> {
@@ -169,6 +174,7 @@ fn reserve_inodes(folder: &Path) -> io::Result<()> {
 pub(crate) struct SpaceWatch {
     is_full: Arc<AtomicBool>,
     lacks_inodes: Arc<AtomicBool>,
+    has_spare_inodes: Arc<AtomicBool>,
     /// The count of written bytes at which no free space is left.
     written_max: Arc<AtomicU64>,
     guard: Arc<ReserveGuard>,
@@ -204,6 +210,8 @@ impl SpaceWatch {
         let limit = Arc::clone(&written_max);
         let lacks_inodes = Arc::new(AtomicBool::new(first.is_some_and(Usage::lacks_inodes)));
         let shared_inodes = Arc::clone(&lacks_inodes);
+        let has_spare_inodes = Arc::new(AtomicBool::new(false));
+        let shared_spare = Arc::clone(&has_spare_inodes);
         let folder = folder.to_owned();
         let watch = move || {
             let usage = || Usage::of(&folder);
@@ -213,6 +221,7 @@ impl SpaceWatch {
             loop {
                 let found = usage();
                 shared_inodes.store(found.is_some_and(Usage::lacks_inodes), Ordering::Relaxed);
+                shared_spare.store(found.is_none_or(Usage::has_spare_inodes), Ordering::Relaxed);
                 shared.store(watcher.check(Instant::now(), found), Ordering::Relaxed);
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
@@ -241,6 +250,7 @@ impl SpaceWatch {
         Ok(Self {
             is_full,
             lacks_inodes,
+            has_spare_inodes,
             written_max,
             guard,
             jobs,
@@ -255,6 +265,10 @@ impl SpaceWatch {
 
     pub(crate) fn lacks_inodes(&self) -> bool {
         self.lacks_inodes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_spare_inodes(&self) -> bool {
+        self.has_spare_inodes.load(Ordering::Relaxed)
     }
 
     /// Bytes that messages may still take on the disk.
