@@ -298,6 +298,7 @@ impl PlanesNode {
             Input::Syncs(self.space.syncs),
             Input::DiskFull(self.counts_as_full()),
             Input::InodesLow(self.counts_as_full() && self.variation.budget.is_some()),
+            Input::SpareInodes(!self.counts_as_full()),
             Input::Tick,
         ];
         let tools = self.tools.inputs(&self.core);

@@ -57,6 +57,7 @@ fn name_of(input: &Input) -> &'static str {
         }
         _ => names!(input, Input: Tick EndOfBatch Frame Link Disk DiskFull DiskRoom Unwritten
             Recovered Threads ShardDone JobDone Identify Recognize Evict Export CheckHealth Stop
-            Disconnected Steer LinkLoad InodesLow Syncs SinceBoot FileLost Compressor Client),
+            Disconnected Steer LinkLoad InodesLow SpareInodes Syncs SinceBoot FileLost Compressor
+            Client),
     }
 }

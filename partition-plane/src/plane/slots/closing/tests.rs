@@ -6,6 +6,7 @@ use biplane_journal::DiskErrorKind;
 
 use super::*;
 use crate::log::testing::{complete, partition};
+use crate::node::io::Output;
 
 #[test]
 fn only_a_removal_is_done_when_its_folder_is_missing() {

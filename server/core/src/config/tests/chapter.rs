@@ -8,7 +8,7 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 25] = [
+const OWN_KEYS: [&str; 26] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
