@@ -419,7 +419,10 @@ impl PartitionPlane {
             // A frame that does not fit is dropped. The peer resends it, or repair fetches it.
             let parked = Parked::Frame { from, frame };
             let _ = self.parking.park(group, parked, &self.cx.limits);
-            self.call_group(group, Group::create_files);
+            self.call_group(group, |group, cx| {
+                group.create_files(cx);
+                group.on_parked_for_conversion(from);
+            });
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod acknowledged;
 pub(crate) mod bounds;
 pub(crate) mod committed;
 pub(crate) mod convergence;
+pub(crate) mod conversion;
 pub(crate) mod cursors;
 pub(crate) mod durable;
 pub(crate) mod exactly_once;
@@ -37,6 +38,7 @@ use biplane_wire::GroupId;
 use self::acknowledged::Acknowledged;
 use self::bounds::Bounds;
 use self::committed::Committed;
+use self::conversion::Conversions;
 use self::exactly_once::ExactlyOnce;
 use self::faithful::Faithful;
 use self::fencing::Fencing;
@@ -188,6 +190,8 @@ pub(crate) struct Oracles {
     pub bounds: Bounds,
     /// A crash leaves what was promised.
     pub files: Files,
+    /// O37.
+    pub conversions: Conversions,
     /// Comparisons made at the end.
     pub converged: u64,
 }
@@ -219,6 +223,7 @@ impl Oracles {
             ),
             ("O10 acknowledgement is held", self.promises.acks_checked),
             ("O14 convergence", self.converged),
+            ("O37 conversion", self.conversions.checked),
         ])
     }
 }

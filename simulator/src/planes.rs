@@ -429,7 +429,14 @@ impl Machine for PlanesNode {
     }
 
     fn durability(&self, group: GroupId, operation: Operation) -> Durability {
-        self.facts.durability(group, operation)
+        let is_persisted = || {
+            Some(
+                self.replica(group)
+                    .map(|_| self.plane(group))?
+                    .is_persisted(group),
+            )
+        };
+        self.facts.durability(group, operation, is_persisted)
     }
 
     fn facts(&self, group: GroupId) -> Option<GroupFacts> {

@@ -164,7 +164,9 @@ impl Group {
 
     /// Whether writes, and polls that store an offset, wait for the end of the conversion.
     pub(crate) fn is_paused_for_conversion(&self) -> bool {
-        self.conversion.is_some() && self.part.replica.is_primary()
+        self.conversion.is_some()
+            && self.part.replica.is_primary()
+            && !(mutated!(MemoryPassesSwitch) && self.applied_switch().is_some())
     }
 
     /// Whether a frame waits for the end of the conversion, because it names an op that this
@@ -188,6 +190,14 @@ impl Group {
             ReplicaFrame::DoViewChange(it) => it.header().op() > last,
             ReplicaFrame::StartView(it) => it.header().op() > last,
             _ => false,
+        }
+    }
+
+    /// Counts a parked frame of the primary as its heartbeat, so that a backup with a slow disk
+    /// starts no election.
+    pub(crate) fn on_parked_for_conversion(&mut self, from: ReplicaId) {
+        if self.conversion.is_some() && from == self.part.replica.primary() {
+            self.part.replica.postpone_heartbeat();
         }
     }
 

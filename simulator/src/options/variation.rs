@@ -86,6 +86,8 @@ pub(crate) struct Variation {
     pub(crate) has_conditional_writes: bool,
     /// In a run with `upkeep`, topics turn strict retention on and off.
     pub(crate) has_strict_retention: bool,
+    /// Clients convert `replicated` topics to `persisted`.
+    pub(crate) has_conversions: bool,
     /// Most starts have `partition.compress`, and all disks have the faults of compressed files.
     pub(crate) has_compression: bool,
     /// Most topics spread their primaries.
@@ -131,6 +133,7 @@ impl Default for Variation {
             link_fault_parts: 0,
             has_conditional_writes: false,
             has_strict_retention: false,
+            has_conversions: false,
             has_compression: false,
             has_spread: false,
             coalesces_heartbeats: false,
@@ -184,6 +187,7 @@ impl Variation {
         self.jump = [Some(JUMP_MIN), Some(100), None][streams.stream("options/jump").index(3)];
         self.has_conditional_writes = chance("options/conditional", 300_000);
         self.has_strict_retention = chance("options/strict", 400_000);
+        self.has_conversions = chance("options/convert", 300_000);
         self.has_compression = chance("options/compress", 250_000);
         self.has_spread = chance("options/spread", 150_000);
         self.pins_level = chance("options/hold", 300_000);
@@ -244,6 +248,7 @@ impl Variation {
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "conditional" => self.has_conditional_writes = truth()?,
             "strict" => self.has_strict_retention = truth()?,
+            "convert" => self.has_conversions = truth()?,
             "compress" => self.has_compression = truth()?,
             "spread" => self.has_spread = truth()?,
             "hold" => self.pins_level = truth()?,
@@ -303,6 +308,7 @@ mod tests {
         has(|it| it.v12_clients > 0);
         has(|it| it.v12_clients > 0 && it.has_conditional_writes);
         has(|it| it.has_strict_retention);
+        has(|it| it.has_conversions);
         has(|it| it.has_compression);
         has(|it| it.coalesces_heartbeats);
         has(|variation| variation.link_rate.is_some());

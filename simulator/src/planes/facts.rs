@@ -19,6 +19,8 @@ pub(super) struct Facts {
     groups: BTreeMap<GroupId, (GroupFacts, Option<TopicSettings>)>,
     /// Those of `groups` that the metadata has deleted while their shard was at work.
     deleted: BTreeSet<GroupId>,
+    /// The partitions of topics that convert, or have done so.
+    converted: BTreeSet<GroupId>,
 }
 
 impl Facts {
@@ -32,6 +34,12 @@ impl Facts {
             let mut groups: BTreeMap<_, _> = known
                 .chain([(GroupId::METADATA, (metadata_facts(), None))])
                 .collect();
+            let streams = metadata.state().streams();
+            let converts = |group: &GroupId| {
+                let found = streams.partition(*group);
+                found.is_some_and(|(topic, _)| topic.options.has_conversion())
+            };
+            self.converted = groups.keys().copied().filter(converts).collect();
             let is_away = |group: &GroupId| core.partition_plane(*group).is_none();
             self.deleted.clear();
             if groups.keys().chain(self.groups.keys()).any(is_away) {
@@ -58,8 +66,26 @@ impl Facts {
         self.groups.get(&group).map(|(facts, _)| facts.clone())
     }
 
-    pub(super) fn durability(&self, group: GroupId, operation: Operation) -> Durability {
+    /// `is_persisted` says whether the running replica has been converted. Each converts by itself,
+    /// before the topic's options say so, and O37 judges that.
+    pub(super) fn durability(
+        &self,
+        group: GroupId,
+        operation: Operation,
+        is_persisted: impl FnOnce() -> Option<bool>,
+    ) -> Durability {
         let settings = self.groups.get(&group).and_then(|(_, it)| it.as_ref());
+        let may_convert = settings.is_some_and(|it| {
+            it.consumer_offset_durability == TopicDurability::Replicated
+                && (it.durability == TopicDurability::Replicated || self.converted.contains(&group))
+        });
+        if may_convert && let Some(is_persisted) = is_persisted() {
+            return if is_persisted {
+                Durability::Disk
+            } else {
+                Durability::Memory
+            };
+        }
         let policy = settings.map(|settings| match operation {
             Operation::SendMessages => settings.durability,
             _ => settings.consumer_offset_durability,

@@ -152,8 +152,13 @@ impl PlanesWorkload {
         let name = self.name(prng, 't');
         let mut options = TlvBuilder::default();
         // About half of the topics have no `persisted` policy, and so no prepare log.
+        let persisted_parts = if self.options.variation.has_conversions {
+            100_000
+        } else {
+            300_000
+        };
         let policy = |prng: &mut Prng| -> &'static [u8] {
-            if prng.chance(300_000) {
+            if prng.chance(persisted_parts) {
                 b"persisted"
             } else {
                 b"replicated"
@@ -290,6 +295,10 @@ impl PlanesWorkload {
         let mut options = TlvBuilder::default();
         options.option(option, TlvKind::U64, &value.to_le_bytes());
         self.draw_retention_mode(&mut options, prng);
+        self.update_topic(key, &options, prng)
+    }
+
+    fn update_topic(&mut self, key: PartitionKey, options: &TlvBuilder, prng: &mut Prng) -> Call {
         let name = self.name(prng, 't');
         let body = UpdateTopic {
             stream: Identifier::Numeric(key.stream),
@@ -429,6 +438,11 @@ impl Workload for PlanesWorkload {
             let consumer = (ConsumerKind::Consumer, 1 + prng.below(3) as u32);
             // Low offsets exist in most partitions; others are refused before the log.
             return self.write_offset(key, consumer, Some(prng.below(4)), AckLevel::Quorum);
+        }
+        if self.options.variation.has_conversions && prng.chance(30_000) {
+            let mut options = TlvBuilder::default();
+            options.option("durability", TlvKind::STRING, b"persisted");
+            return self.update_topic(key, &options, prng);
         }
         if self.options.upkeep && prng.chance(100_000) {
             return self.tend(key, prng);

@@ -12,7 +12,9 @@ use super::nodes::Node;
 use super::{Phase, Verdict, World};
 use crate::client::Client;
 use crate::network::{Network, NetworkOptions};
-use crate::oracle::{Look, Oracles, convergence, grants, node, show_group, view_change_quorum};
+use crate::oracle::{
+    Look, Oracles, convergence, conversion, grants, node, show_group, view_change_quorum,
+};
 use crate::partitions::Cuts;
 use crate::time::{Nanos, SECOND, TICK, show};
 
@@ -226,6 +228,13 @@ impl World {
             .or_else(|| self.orphaned_partition())
             .or_else(|| self.scattered())
             .or_else(|| self.awaited_expiry())
+            .or_else(|| self.unfinished_conversion())
+    }
+
+    /// A conversion needs all nodes.
+    fn unfinished_conversion(&self) -> Option<String> {
+        let nodes = self.nodes.iter().filter(|_| !self.core.contains(&false));
+        nodes.map(Node::look).find_map(conversion::unfinished)
     }
 
     /// A member is live while a client goes by its id and has a connection to the core.

@@ -203,6 +203,8 @@ impl World {
                 None if self.explains_lone(node, &loss) => Ok(()),
                 None if self.explains_offset(node, &loss) => Ok(()),
                 None if self.explains_forced_lead(&loss) => Ok(()),
+                // A replica that was converted late may still have had ops of a lost log.
+                None if has_diverged && self.has_lost_any(node, group) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
                 Some(key) if self.losses.all_lost(key).next().is_some() => {
                     self.counters.add("replicas that gave up lost ops", 1);
@@ -215,6 +217,11 @@ impl World {
             };
             self.judge(judged);
         }
+    }
+
+    fn has_lost_any(&self, node: u8, group: GroupId) -> bool {
+        let key = self.key_on(node, group);
+        key.is_some_and(|key| self.losses.all_lost(key).next().is_some())
     }
 
     /// Whether a partition with a prepare log may have been forced to lead. No crash loses its ops.
@@ -368,6 +375,7 @@ impl World {
             )
         });
         self.counters.add("views that lost committed ops", 1);
+        self.oracles.conversions.lose(key, prefix)?;
         lost.iter().for_each(|it| self.history.lost(it.header()));
         self.losses.lose(key, self.options.replicas, &lost)
     }

@@ -42,17 +42,44 @@ impl Watch {
         self.seen.remove(&(node, group));
     }
 
-    /// Groups that a node had and has no more. It has `count` now.
+    /// Groups that ran on a node, and do not now. It has `count` that do.
+    fn stopped<'a>(
+        &'a self,
+        node: u8,
+        count: usize,
+        machine: &'a dyn Machine,
+    ) -> impl Iterator<Item = (GroupId, u64)> + 'a {
+        let seen = self
+            .seen
+            .range((node, GroupId(0))..=(node, GroupId(u64::MAX)));
+        // Otherwise all of them were looked at in this step.
+        let has_more = seen.clone().count() > count || count == 0;
+        let seen = seen.take_while(move |_| has_more);
+        seen.map(|((_, group), seen)| (*group, seen.incarnation))
+            .filter(|(group, _)| {
+                machine.replica(*group).is_none() || machine.facts(*group).is_none()
+            })
+    }
+
+    /// Those of them that were deleted.
     fn gone(&self, node: u8, count: usize, machine: &dyn Machine) -> Vec<(GroupId, u64)> {
-        let all = (node, GroupId(0))..=(node, GroupId(u64::MAX));
-        let seen = self.seen.range(all);
-        if seen.clone().count() <= count && count > 0 {
-            // All of them were looked at in this step.
-            return Vec::new();
-        }
-        let gone = seen.filter(|((_, group), _)| machine.facts(*group).is_none());
-        gone.map(|((_, group), seen)| (*group, seen.incarnation))
+        let stopped = self.stopped(node, count, machine);
+        stopped
+            .filter(|(group, _)| machine.facts(*group).is_none())
             .collect()
+    }
+
+    /// Those that open again from a folder that has just been converted.
+    fn closed(&self, node: &super::Node, count: usize, machine: &dyn Machine) -> Vec<GroupId> {
+        let is_converted = |(group, incarnation): &(GroupId, u64)| {
+            let facts = machine
+                .facts(*group)
+                .filter(|it| it.incarnation == *incarnation);
+            let file = facts.and_then(|it| it.superblock.join("durability").ok());
+            file.is_some_and(|it| node.disk.durable(&it).is_some())
+        };
+        let stopped = self.stopped(node.id, count, machine);
+        stopped.filter(is_converted).map(|it| it.0).collect()
     }
 }
 
@@ -85,15 +112,18 @@ impl World {
         let mut judged = Ok(());
         for effect in effects {
             if let (Effect::Disk(request), Ok(())) = (effect, &judged) {
-                judged = self.judge_removal(node, &request.op);
+                let look = self.nodes[usize::from(node)].look();
+                judged = self.oracles.conversions.write(look, &request.op);
+                judged = judged.and_then(|()| self.judge_removal(node, &request.op));
             }
-            if let (Effect::Send { message, .. }, Ok(())) = (effect, &judged) {
+            if let (Effect::Send { to, message }, Ok(())) = (effect, &judged) {
                 self.mark_log(message);
                 if message.command() == Command::PrepareOk {
                     self.note_acknowledgement(node, message.header());
                 }
                 let look = self.nodes[usize::from(node)].look();
-                judged = self.oracles.promises.send(look, message);
+                judged = self.oracles.conversions.send(look, *to, message);
+                judged = judged.and_then(|()| self.oracles.promises.send(look, message));
                 judged = judged.and_then(|()| self.judge_log(node, message));
             }
         }
@@ -247,6 +277,13 @@ impl World {
             self.watch.seen.insert((node, group), seen);
         }
         let gone = self.watch.gone(node, count, machine.as_ref());
+        for group in self
+            .watch
+            .closed(&self.nodes[usize::from(node)], count, machine.as_ref())
+        {
+            self.counters.add("partitions that closed to open again", 1);
+            self.set_aside(node, group);
+        }
         if metadata_installed {
             self.oracles.faithful.installed(node);
         }
@@ -266,7 +303,8 @@ impl World {
         for (group, before, after) in changed {
             self.count_change(node, group, before, &after);
             let look = self.nodes[usize::from(node)].look();
-            let judged = self.oracles.promises.step(look, group);
+            let judged = self.oracles.conversions.step(look, group, before.is_none());
+            let judged = judged.and_then(|()| self.oracles.promises.step(look, group));
             self.judge(judged);
         }
         for mut found in found {

@@ -4,6 +4,7 @@
 mod agreement;
 mod balance;
 mod beliefs;
+mod conversions;
 mod creation;
 mod disks;
 mod freeze;
