@@ -4,7 +4,7 @@ replicas: 3
 # Built from deploy/Dockerfile.
 image:
   repository: biplane
-  tag: 0.7.0
+  tag: 0.8.0
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
