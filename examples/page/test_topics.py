@@ -219,7 +219,7 @@ def lag_is_trouble(cluster, page, out):
     page.shows("consumers", "12,006")
     assert page.run("return trouble.className") == "bad"
     assert page.text("events") == "Nothing", "a healthy cluster under load has no events"
-    wait("free disk space", 20, lambda: all("B of " in row[4] for row in page.cells("metadata")))
+    wait("free disk space", 20, lambda: all("iB of " in row[4] for row in page.cells("metadata")))
     page.shoot_both(out / "overview")
     page.width(PHONE)
     for selector in ("#summary", "#reasons b", "#consumers b"):

@@ -20,6 +20,7 @@ use std::time::Duration;
 use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, Operation};
 
+use crate::support::dev_cluster::unwrapped;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER, server, wait_until};
@@ -175,7 +176,7 @@ impl Scene {
                 .env_remove("BIPLANE_TOKEN")
                 .output()
                 .expect("the command runs");
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            let text = unwrapped(&String::from_utf8_lossy(&output.stdout));
             let has_all = texts.iter().all(|it| text.contains(it));
             (output.status.code() == Some(code) && has_all)
                 .then_some(())

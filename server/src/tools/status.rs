@@ -6,6 +6,7 @@
 mod survey;
 pub(super) mod table;
 pub(super) mod usage;
+mod width;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -41,6 +41,14 @@ pub(super) fn bytes(count: u64) -> String {
     ConfigSize(count).rounded()
 }
 
+/// A rounded duration, as the cluster page writes it.
+pub(super) fn span(seconds: u64) -> String {
+    let units = [(86_400, "days"), (3_600, "h"), (60, "min")];
+    let fitting = units.into_iter().find(|(length, _)| seconds >= 2 * length);
+    let (length, unit) = fitting.unwrap_or((1, "s"));
+    format!("{} {unit}", seconds.saturating_add(length / 2) / length)
+}
+
 /// The bytes in a size of the HTTP API, such as `1048.577 KB`. It has at most three decimals, and
 /// is exact, which floating point would spoil.
 pub(super) fn bytes_in(size: &str) -> Option<u64> {
@@ -100,6 +108,19 @@ mod tests {
     fn amounts_have_their_units() {
         let shown = [0, 1023, 1536, 5 << 30, 1 << 50].map(bytes);
         assert_eq!(shown, ["0 B", "1023 B", "1.5 KiB", "5.0 GiB", "1024.0 TiB"]);
+        let shown = [119, 150, 7_200, 200_000].map(span);
+        assert_eq!(shown, ["119 s", "3 min", "2 h", "2 days"]);
         assert_eq!(time(86_461_000_000), "1970-01-02 00:01:01 UTC");
+    }
+
+    #[test]
+    fn the_cluster_page_has_the_same_units() {
+        let script = include_str!("../driver/http/page/format.js");
+        let unit = |amount: String| amount.split_once(' ').unwrap().1.to_owned();
+        let sizes = [0, 10, 20, 30, 40].map(|power| unit(bytes(1 << power)));
+        assert!(script.contains(&format!("SIZE_UNITS = {sizes:?};")));
+        for name in [1, 120, 7_200, 172_800].map(span).map(unit) {
+            assert!(script.contains(&format!(")}} {name}`;")), "{name}");
+        }
     }
 }

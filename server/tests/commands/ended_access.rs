@@ -10,7 +10,7 @@ use super::incident::restart_in_turn;
 use super::revocation::{LOGIN, REFRESH, status};
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{text, unwrapped};
 use crate::support::raw_client::v12::DetachedSession;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::{Credential, wait_until};
@@ -235,7 +235,7 @@ fn status_and_metrics_name_the_tokens_in_use_that_expire() {
     let session = site.detached(0, &[&brief]);
     let warned = |site: &Site, words: &str| {
         wait_until(words, LIMIT, || {
-            let told = site.run("status");
+            let told = unwrapped(&site.run("status"));
             told.contains(words).then(|| told.clone()).ok_or(told)
         })
     };

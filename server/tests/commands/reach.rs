@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::site::{Site, assert_fails, feed, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{text, unwrapped};
 use crate::support::wait_until;
 
 /// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
@@ -134,7 +134,7 @@ fn nodes_that_refuse_a_carried_login_are_not_called_unwell() {
     let status = |address: &str, code| {
         wait_until("the exit code of status", LIMIT, || {
             let output = run(address, "status");
-            let told = text(&output);
+            let told = unwrapped(&text(&output));
             (output.status.code() == Some(code))
                 .then(|| told.clone())
                 .ok_or(told)

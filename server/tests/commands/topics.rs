@@ -2,7 +2,7 @@
 
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{text, unwrapped};
 use crate::support::wait_until;
 
 #[test]
@@ -198,7 +198,7 @@ fn a_group_holds_the_partitions_in_which_it_has_no_offset_and_is_named_for_it() 
     site.produce("s t --partition 1", "unread\n".repeat(100));
     site.run("topic alter s t --retention 1s --yes");
     wait_until("a warning that names the group", LIMIT, || {
-        let told = text(&site.output("status"));
+        let told = unwrapped(&text(&site.output("status")));
         let is_named = told.contains("consumer group \"billing\" keeps");
         is_named.then_some(()).ok_or(told)
     });

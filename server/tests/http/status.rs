@@ -16,15 +16,20 @@ const TOPIC: &str = r#"{"name":"t","partitions_count":1,"compression_algorithm":
 const MESSAGE: &str = r#"{"partitioning":{"kind":"balanced","value":""},
     "messages":[{"id":0,"payload":"aGk="}]}"#;
 
+/// Also checks that the output fits 80 columns.
 fn status(cluster: &WebCluster, node: usize, password: &str, more: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_biplane"))
+    let output = Command::new(env!("CARGO_BIN_EXE_biplane"))
         .args(["status", "--username", USER, "--address"])
         .arg(cluster.address(node).to_string())
         .args(more)
         .env("BIPLANE_PASSWORD", password)
         .env_remove("BIPLANE_TOKEN")
         .output()
-        .expect("the command runs")
+        .expect("the command runs");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let fits = text.lines().all(|line| line.chars().count() <= 80);
+    assert!(fits || more.contains(&"--json"), "{text}");
+    output
 }
 
 fn json(output: &Output) -> Value {

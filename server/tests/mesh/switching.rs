@@ -88,8 +88,8 @@ fn status_names_the_setting_that_strands_a_node() {
             restart(nodes, node);
             nodes.wait("status to name the cause", |nodes| {
                 let said = text(&nodes.status(1));
-                let reasons = said.split_once(&format!("node-{node} is not ready\n"));
-                let reason = reasons.and_then(|(_, rest)| rest.lines().next());
+                let reasons = said.split_once(&format!("node-{node} is not ready "));
+                let reason = reasons.and_then(|(_, rest)| rest.split("what to do").next());
                 let is_named = reason.is_some_and(|line| line.contains(key))
                     && said.contains(&format!("{key} is o"))
                     && !said.contains("network");

@@ -5,12 +5,13 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
+use super::width::{tables, wrapped};
 use super::{ClusterStatus, NodeStatus};
 use crate::config::ConfigSize;
 use crate::driver::observe::printable;
 use crate::tools::words;
 
-/// The table.
+/// The tables and sentences, in 80 columns.
 pub(super) fn text(status: &ClusterStatus) -> String {
     let mut out = String::new();
     if status.complete {
@@ -23,25 +24,8 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         let cluster = printable(&status.cluster);
         let _ = writeln!(out, "cluster {cluster}   metadata primary {primary}\n");
     }
-    let _ = writeln!(
-        out,
-        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {:<7}  disk free",
-        "node",
-        "address",
-        "state",
-        "role",
-        "view",
-        "applied",
-        "behind",
-        "groups",
-        "led",
-        "lagging",
-        "dropped",
-        "version"
-    );
-    for node in &status.nodes {
-        line(&mut out, node);
-    }
+    nodes(&mut out, status);
+    replication(&mut out, status);
     freeze(&mut out, status);
     feature_level(&mut out, status);
     compression(&mut out, status);
@@ -52,7 +36,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     link_figures(&mut out, status);
     links(&mut out, status);
     work(&mut out, status);
-    out
+    wrapped(&out)
 }
 
 /// Lines of cells, each column as wide as its widest cell.
@@ -87,6 +71,14 @@ fn name(node: &NodeStatus) -> String {
     }
 }
 
+fn name_or_address(node: &NodeStatus) -> String {
+    if node.name.is_empty() {
+        node.address.clone()
+    } else {
+        name(node)
+    }
+}
+
 pub(in crate::tools) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
@@ -104,14 +96,30 @@ fn dropped(report: &Value) -> u64 {
     dropped.map(|counter| number(&counter[1])).sum()
 }
 
-fn line(out: &mut String, node: &NodeStatus) {
-    let Some(report) = &node.report else {
-        let problem = printable(node.problem.as_deref().unwrap_or("no answer"));
-        let _ = writeln!(out, "{:<14} {:<22} {problem}", name(node), node.address);
-        return;
-    };
+/// The state of each node, and why a node has given no report.
+fn nodes(out: &mut String, status: &ClusterStatus) {
+    let head = ["node", "address", "state", "role", "version", "disk free"];
+    let mut lines = vec![head.map(str::to_owned).to_vec()];
+    for node in &status.nodes {
+        let mut cells = vec![name(node), node.address.clone()];
+        match (&node.report, &node.problem) {
+            (Some(report), _) => cells.extend(state_cells(node, report)),
+            (None, Some(_)) => cells.push("unknown".to_owned()),
+            (None, None) => cells.push("no answer".to_owned()),
+        }
+        cells.resize(head.len(), String::new());
+        lines.push(cells);
+    }
+    out.push_str(&tables(&lines, 1));
+    for node in &status.nodes {
+        if let Some(problem) = &node.problem {
+            let _ = writeln!(out, "\n{}: {}", name_or_address(node), printable(problem));
+        }
+    }
+}
+
+fn state_cells(node: &NodeStatus, report: &Value) -> [String; 4] {
     let metadata = &report["metadata"];
-    let groups = &report["partitions"];
     let state = if node.is_ready() {
         if is_frozen(&report["freeze"]) {
             "frozen"
@@ -134,22 +142,38 @@ fn line(out: &mut String, node: &NodeStatus) {
         || "?".to_owned(),
         |(free, total)| format!("{} of {}", size(free), size(total)),
     );
-    let _ = writeln!(
-        out,
-        "{:<14} {:<22} {:<12} {:<9} {:>5} {:>9} {:>6} {:>7} {:>5} {:>7} {:>9}  {:<7}  {disk}",
-        name(node),
-        node.address,
-        state,
-        role,
-        number(&metadata["view"]),
-        number(&metadata["commit"]),
-        number(&metadata["lag"]),
-        number(&groups["groups"]),
-        number(&groups["led"]),
-        number(&groups["lagging"]),
-        dropped(report),
+    [
+        state.to_owned(),
+        printable(role),
         word(&report["version"]),
-    );
+        disk,
+    ]
+}
+
+/// The counts of each node that has given a report.
+fn replication(out: &mut String, status: &ClusterStatus) {
+    const COUNTS: [(&str, &str); 6] = [
+        ("view", "/metadata/view"),
+        ("applied", "/metadata/commit"),
+        ("behind", "/metadata/lag"),
+        ("groups", "/partitions/groups"),
+        ("led", "/partitions/led"),
+        ("lagging", "/partitions/lagging"),
+    ];
+    let head = [&["node"], &COUNTS.map(|(title, _)| title)[..], &["dropped"]].concat();
+    let mut lines = vec![Vec::from_iter(head.into_iter().map(str::to_owned))];
+    for node in &status.nodes {
+        let Some(report) = &node.report else {
+            continue;
+        };
+        let mut cells = vec![name(node)];
+        cells.extend(COUNTS.map(|(_, field)| number(node.field(field)).to_string()));
+        cells.push(dropped(report).to_string());
+        lines.push(cells);
+    }
+    if lines.len() > 1 {
+        let _ = write!(out, "\n{}", tables(&lines, 1));
+    }
 }
 
 /// A node that gave no report counts as not frozen.
@@ -218,7 +242,7 @@ fn compression(out: &mut String, status: &ClusterStatus) {
         lines.push(cells);
     }
     if is_used {
-        let _ = write!(out, "\n{}", columns(&lines));
+        let _ = write!(out, "\n{}", tables(&lines, 1));
     }
 }
 
@@ -257,12 +281,7 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
         let _ = writeln!(out, "\nthe nodes are in different metadata views");
     }
     for node in status.nodes.iter().filter(|node| !node.reasons.is_empty()) {
-        let who = if node.name.is_empty() {
-            node.address.clone()
-        } else {
-            name(node)
-        };
-        let _ = writeln!(out, "\n{who} is not ready");
+        let _ = writeln!(out, "\n{} is not ready", name_or_address(node));
         for reason in &node.reasons {
             let scope = word(&reason["scope"]);
             let code = word(&reason["code"]);
@@ -373,7 +392,7 @@ fn link_figures(out: &mut String, status: &ClusterStatus) {
         }
     }
     if lines.len() > 1 {
-        let _ = write!(out, "\n{}", columns(&lines));
+        let _ = write!(out, "\n{}", tables(&lines, 2));
     }
 }
 
@@ -435,14 +454,15 @@ fn work(out: &mut String, status: &ClusterStatus) {
             } else {
                 progress(work)
             };
-            let _ = write!(out, "  {:<14} {group_name:<18} {said}", name(node));
+            let _ = write!(out, "  {} {group_name}: {said}", name(node));
             if let Some(trouble) = group["trouble"].as_str() {
                 let _ = write!(out, "; last: {}", printable(trouble));
             }
             out.push('\n');
         }
         if let Some(left) = node.field("/catch_up_seconds_left").as_u64() {
-            let _ = writeln!(out, "  {:<14} about {left} s left in all", name(node));
+            let left = words::span(left);
+            let _ = writeln!(out, "  {}: about {left} left in all", name(node));
         }
     }
 }
@@ -456,8 +476,8 @@ fn progress(work: &Value) -> String {
     let unit = text("unit");
     let peer = number(&work["peer"]);
     let rate = number(&work["per_second"]);
-    let left = work["seconds_left"].as_u64();
-    let left = left.map_or(String::new(), |left| format!(", about {left} s left"));
+    let left = work["seconds_left"].as_u64().map(words::span);
+    let left = left.map_or(String::new(), |left| format!(", about {left} left"));
     format!(
         "{kind} from replica {peer}, {phase}: {part} %, {done} of {total} {unit}, {rate} a \
          second{left}"
@@ -465,84 +485,4 @@ fn progress(work: &Value) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn status() -> ClusterStatus {
-        let report = serde_json::json!({
-            "ready": false,
-            "catch_up_seconds_left": 41,
-            "metadata": { "name": "metadata", "status": "normal", "view": 3, "leads": true,
-                "commit": 40, "lag": 0, "work": null, "trouble": null },
-            "partitions": { "groups": 2, "led": 1, "lagging": 1 },
-            "groups": [
-                { "name": "shop/orders/1", "commit": 80, "lag": 20, "trouble": null, "work": {
-                    "kind": "repair", "peer": 2, "phase": "operations 1 to 100", "done": 80,
-                    "total": 100, "unit": "operations", "per_second": 10, "seconds_left": 2 } },
-                { "name": "shop/\u{1b}[2J/2", "commit": 1, "lag": 7, "work": null,
-                    "trouble": "replica 2 stopped answering" },
-            ],
-            "links": [
-                { "node": 1, "name": "node-1", "up": false, "dropped": [["no_link", 0]] },
-                { "node": 2, "name": "node-2", "up": true,
-                    "dropped": [["no_link", 4], ["queue_full", 1]] },
-                { "node": 3, "name": "node-3", "up": true, "dropped": [["no_link", 0]],
-                    "round_trip_micros": 2_140, "sent_per_second": 3 << 20,
-                    "received_per_second": 2_048, "queued_bytes": 5 << 20 },
-            ],
-            "counters": [["dropped_no_link", 4], ["frames_in", 9], ["dropped_queue_full", 1]],
-        });
-        ClusterStatus {
-            cluster: "c".to_owned(),
-            primary: Some("node-0".to_owned()),
-            nodes: vec![
-                NodeStatus {
-                    name: "node-0".to_owned(),
-                    address: "127.0.0.1:3000".to_owned(),
-                    report: Some(report),
-                    disk: Some(("78794196 KiB".to_owned(), "2 TiB".to_owned())),
-                    disk_free_bytes: Some(78_794_196 << 10),
-                    disk_total_bytes: Some(2 << 40),
-                    reasons: vec![serde_json::json!({
-                        "scope": "partitions", "code": "quorum_lost", "count": 3,
-                        "groups": ["0/0/1", "0/0/2"], "message": "stuck", "advice": "recover",
-                    })],
-                    problem: None,
-                },
-                NodeStatus {
-                    name: "node-1".to_owned(),
-                    address: "127.0.0.1:3001".to_owned(),
-                    ..NodeStatus::default()
-                },
-            ],
-            complete: true,
-        }
-    }
-
-    #[test]
-    fn the_table_shows_who_is_away_and_what_is_being_done() {
-        let text = text(&status());
-        for part in [
-            "metadata primary node-0",
-            "node-0 is not ready\n  partitions 0/0/1, 0/0/2 and 1 more: stuck (quorum_lost)\n",
-            "what to do: recover",
-            "shop/\\u{1b}[2J/2",
-            "no answer",
-            "link node-0 to node-1: down\n",
-            "link node-0 to node-2: up; frames dropped: 4 no link, 1 queue full\n",
-            "node-0  node-3  2.1 ms      3.0 MiB/s  2.0 KiB/s  5.0 MiB\n",
-            "about 41 s left in all",
-            "shop/orders/1 ",
-            "75.1 GiB of 2.0 TiB",
-            "repair from replica 2, operations 1 to 100: 80 %, 80 of 100 operations, 10 a second, \
-             about 2 s left",
-            "waiting, 7 operations behind; last: replica 2 stopped answering",
-        ] {
-            assert!(text.contains(part), "{part} in\n{text}");
-        }
-        assert!(!text.contains("to node-3"), "nothing is wrong with it");
-        let row = text.lines().find(|line| line.contains("127.0.0.1:3000"));
-        let dropped = row.and_then(|row| row.split_whitespace().nth(11));
-        assert_eq!(dropped, Some("5"), "{text}");
-    }
-}
+mod tests;

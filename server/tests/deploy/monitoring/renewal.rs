@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::site::ensure;
 use crate::support::deployment::{Deployment, Setup, success};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{text, unwrapped};
 use crate::support::raw_quic::RawQuic;
 use crate::support::web::WebAnswer;
 use crate::support::web_tls::{Authority, Certificate};
@@ -84,7 +84,7 @@ impl Deployment {
     fn wait_trusting(&mut self, host: &str, file: &Path, token: &str) -> String {
         self.wait("status over TLS", |it| {
             let output = it.status_trusting(host, file, token);
-            ensure(output.status.success(), &output).map(|()| text(&output))
+            ensure(output.status.success(), &output).map(|()| unwrapped(&text(&output)))
         })
     }
 

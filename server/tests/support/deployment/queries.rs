@@ -7,6 +7,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{Deployment, PROBE_PAUSE};
+use crate::support::dev_cluster::unwrapped;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{Credential, PASSWORD, USER};
@@ -114,7 +115,7 @@ impl Deployment {
         }
     }
 
-    /// Runs `biplane status` against `node`.
+    /// Runs `biplane status` against `node`. Its standard output is [`unwrapped`].
     pub(crate) fn status(&self, node: usize) -> Output {
         let mut command = Command::new(&self.nodes[node].program);
         let address = self.ports(node).http.address.to_string();
@@ -126,7 +127,9 @@ impl Deployment {
                 .env("BIPLANE_PASSWORD", PASSWORD)
                 .env_remove("BIPLANE_TOKEN"),
         };
-        command.output().expect("the command runs")
+        let output = command.output().expect("the command runs");
+        let stdout = unwrapped(&String::from_utf8_lossy(&output.stdout)).into_bytes();
+        Output { stdout, ..output }
     }
 
     /// Returns `biplane may-stop` for `node`, without the node's variables.

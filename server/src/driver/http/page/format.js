@@ -3,7 +3,7 @@
 
 /** Controls, direction marks and other invisible characters; joiners are part of words. */
 const HIDDEN = /(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
-const SIZE_UNITS = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 function codePoint(character) {
   return `<U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}>`;
@@ -37,10 +37,11 @@ export function short(number) {
   return String(Number(value.toFixed(value < 10 ? 1 : 0)));
 }
 
+/** As the commands write a size: see `ConfigSize::rounded`. */
 export function bytes(count) {
   const value = Number(count);
-  const power = Math.max(0, SIZE_UNITS.findLastIndex((_, index) => value >= 1000 ** index));
-  return `${Number((value / 1000 ** power).toPrecision(3))} ${SIZE_UNITS[power]}`;
+  const power = Math.max(0, SIZE_UNITS.findLastIndex((_, index) => value >= 1024 ** index));
+  return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${SIZE_UNITS[power]}`;
 }
 
 /** The bytes of a size of the HTTP API, like `1.5 GiB`. */
@@ -50,6 +51,7 @@ export function parseSize(text) {
   return Number(number) * base ** "BKMGTPE".indexOf(unit[0]);
 }
 
+/** As the commands write a duration: see `words::span`. */
 export function span(seconds) {
   if (seconds < 120) return `${Math.round(seconds)} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
