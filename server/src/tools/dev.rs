@@ -72,8 +72,8 @@ struct Node {
 /// [`DevError`] with a sentence for the developer.
 pub(super) fn run(args: &DevArgs) -> Result<(), DevError> {
     let layout = Layout::prepare(args)?;
-    let addresses =
-        (0..layout.nodes).map(|node| (layout.address(node, CLIENT), layout.address(node, REPLICA)));
+    let addresses = (0..layout.nodes)
+        .map(|node| [CLIENT, HTTP, REPLICA].map(|port| layout.address(node, port)));
     let mut board = Board::new(addresses);
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();

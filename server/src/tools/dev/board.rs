@@ -11,6 +11,7 @@ use crate::driver::node::supervised::Report;
 #[derive(Debug, Clone)]
 struct Row {
     client: SocketAddr,
+    http: SocketAddr,
     replica: SocketAddr,
     listening: bool,
     ready: bool,
@@ -28,12 +29,13 @@ pub(super) struct Board {
 }
 
 impl Board {
-    /// A board for nodes with these addresses, in order of replica id.
-    pub(super) fn new(addresses: impl IntoIterator<Item = (SocketAddr, SocketAddr)>) -> Self {
+    /// A board for nodes with these client, HTTP and replica addresses, in order of replica id.
+    pub(super) fn new(addresses: impl IntoIterator<Item = [SocketAddr; 3]>) -> Self {
         let rows = addresses
             .into_iter()
-            .map(|(client, replica)| Row {
+            .map(|[client, http, replica]| Row {
                 client,
+                http,
                 replica,
                 listening: false,
                 ready: false,
@@ -138,8 +140,8 @@ impl Board {
     /// The table as text.
     pub(super) fn table(&self) -> String {
         let mut text = format!(
-            "{:<6}{:<22}{:<22}{:<10}{:<6}{}",
-            "node", "clients", "replicas", "role", "view", "status"
+            "{:<6}{:<17}{:<17}{:<17}{:<10}{:<6}{}",
+            "node", "clients", "HTTP", "replicas", "role", "view", "status"
         );
         for (node, row) in self.rows.iter().enumerate() {
             let (role, status, view) = match (&row.role, &row.exited) {
@@ -151,8 +153,9 @@ impl Board {
             };
             let _ = write!(
                 text,
-                "\n{node:<6}{:<22}{:<22}{role:<10}{view:<6}{status}",
+                "\n{node:<6}{:<17}{:<17}{:<17}{role:<10}{view:<6}{status}",
                 row.client.to_string(),
+                row.http.to_string(),
                 row.replica.to_string()
             );
         }
@@ -184,12 +187,9 @@ mod tests {
     }
 
     fn board() -> Board {
-        Board::new((0..3).map(|node| {
-            (
-                ([127, 0, 0, 1], 8090 + node).into(),
-                ([127, 0, 0, 1], 9090 + node).into(),
-            )
-        }))
+        Board::new(
+            (0..3).map(|node| [8090, 8290, 9090].map(|port| ([127, 0, 0, 1], port + node).into())),
+        )
     }
 
     #[test]
@@ -202,7 +202,9 @@ mod tests {
         assert!(board.report(role(1, "backup", 0)).is_empty());
         let lines = board.report(role(2, "backup", 0));
         assert_eq!(lines.len(), 2);
-        assert!(lines[0].contains("127.0.0.1:9092"), "{}", lines[0]);
+        let last =
+            "2     127.0.0.1:8092   127.0.0.1:8292   127.0.0.1:9092   backup    0     normal";
+        assert_eq!(lines[0].lines().last(), Some(last));
         assert!(lines[1].contains("ready") && lines[1].contains("127.0.0.1:8090"));
         assert!(board.report(role(2, "backup", 0)).is_empty());
     }
