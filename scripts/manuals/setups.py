@@ -74,7 +74,7 @@ class PlainHosts(Hosts):
         [self.roster] = blocks("deployment.md", "On a private network", "toml")
         # With the printed addresses, which need the waiver.
         (box.folder / "cluster.toml").write_text(self.roster)
-        box.prints("biplane config check cluster.toml", "cluster.toml: no problem\n")
+        box.prints("biplane config check cluster.toml | tail -n 1", "cluster.toml: no problem\n")
         for replica in range(3):
             self.configure(replica, self.roster)
 

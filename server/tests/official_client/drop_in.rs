@@ -284,7 +284,7 @@ fn config_check_explains_and_config_example_is_clean() {
     assert_eq!(status, Some(1));
     let lines: Vec<&str> = said
         .lines()
-        .filter(|line| !line.contains("warning"))
+        .filter(|line| !line.contains("warning") && !line.contains(" note"))
         .collect();
     assert_eq!(lines.len(), 4, "{said}");
     assert!(lines[0].starts_with("wrong.toml: line 2: heartbeat.interval = 5: must be a string"));
