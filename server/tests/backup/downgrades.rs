@@ -23,6 +23,8 @@ fn remove_and_write(site: &mut Site, round: u64) {
             site.purge(topic);
         }
         site.send((topic, 0), 4 + round, 100);
+        // At level 6 a cluster would log only a reference to this batch.
+        site.send((topic, 0), 1, 300_000);
         site.store_offset(topic, 2);
         // An earlier round has left an offset, so the other build has recorded its file.
         if round % 3 == 1 {

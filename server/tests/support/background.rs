@@ -1,7 +1,7 @@
 //! A command that runs beside a test, and what it has printed so far.
 
 use std::fs;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -27,6 +27,11 @@ impl Background {
             process: process.expect("the command starts"),
             output,
         }
+    }
+
+    /// Its standard input, which ends when the value is dropped.
+    pub(crate) fn take_input(&mut self) -> ChildStdin {
+        self.process.stdin.take().expect("a pipe")
     }
 
     /// Standard output and standard error.
