@@ -46,8 +46,11 @@ struct Topic {
     options: BTreeMap<String, String>,
     /// Payloads are padded with dots to this length.
     size: usize,
-    /// The count of each partition.
+    /// The count of each partition, with the purged messages.
     messages: Vec<u64>,
+    /// Above 0 after a purge that has kept the numbering. Such a topic has one partition.
+    #[serde(default)]
+    first_offset: u64,
     /// Of consumer 1, in partition 0.
     consumer_offset: Option<u64>,
     /// Of the group `workers`, in partition 0.
@@ -97,11 +100,13 @@ fn assert_content(site: &mut Site, node: usize, topics: &Topics, added: &[&[u8]]
         }
         for (partition, &count) in (0..).zip(&topic.messages) {
             let what = format!("{name}/{partition} at node {node}");
+            let first = topic.first_offset;
+            let count = count - first;
             let (messages, stored) = cluster.wait(&what, |_| {
                 let mut messages = Vec::new();
                 // A poll ends at a gap, and after a kill one precedes the added messages.
                 while messages.len() < count as usize + added.len() {
-                    let next = messages.last().map_or(0, |(offset, _)| offset + 1);
+                    let next = messages.last().map_or(first, |(offset, _)| offset + 1);
                     let polled = raw.poll(STREAM, name, partition, next, 100).map_err(told)?;
                     if polled.messages.is_empty() {
                         return Err(format!("{} messages", messages.len()));
@@ -117,7 +122,7 @@ fn assert_content(site: &mut Site, node: usize, topics: &Topics, added: &[&[u8]]
                 Ok((messages, stored))
             });
             let (old, new) = messages.split_at(count as usize);
-            for (offset, message) in (0..).zip(old) {
+            for (offset, message) in (first..).zip(old) {
                 let mut expected = payload(name, partition, offset).into_bytes();
                 expected.resize(expected.len().max(topic.size), b'.');
                 assert!(*message == (offset, expected), "{what}: offset {offset}");
