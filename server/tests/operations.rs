@@ -134,6 +134,11 @@ cases! {
     upgrade::a_cluster_of_630f348e_opens: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::standbys_of_630f348e_form_a_cluster_with_a_new_restore: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::a_cluster_of_0_8_0_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::standbys_of_0_8_0_form_a_cluster_with_a_new_restore: Never,
+    upgrade::a_single_node_of_0_8_0_opens: Never,
     upgrade::a_single_node_of_630f348e_opens: Never,
     upgrade::a_single_node_of_6acfdb75_opens: Never,
     upgrade::a_single_node_of_9fb1b317_opens: Never,

@@ -182,6 +182,14 @@ pub(crate) fn a_cluster_of_630f348e_opens(variation: Variation) {
     cluster_opens("cluster-630f348e.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_0_8_0_opens(variation: Variation) {
+    cluster_opens("cluster-0.8.0.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_0_8_0_opens(_: Variation) {
+    single_node_opens("single-0.8.0.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_630f348e_opens(_: Variation) {
     single_node_opens("single-630f348e.tar.gz");
 }
@@ -228,6 +236,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-0.8.0.tar.gz",
         "backup-630f348e.tar.gz",
         "backup-6acfdb75.tar.gz",
         "backup-9fb1b317.tar.gz",
@@ -287,34 +296,38 @@ fn with_standbys(release: &str, nodes: usize) -> Site {
 }
 
 pub(crate) fn standbys_of_23503f6_form_a_cluster_with_a_new_restore(_: Variation) {
-    standbys_form_a_cluster("23503f6");
+    standbys_form_a_cluster("23503f6", "0");
 }
 
 pub(crate) fn standbys_of_022334e_form_a_cluster_with_a_new_restore(_: Variation) {
-    standbys_form_a_cluster("022334e");
+    standbys_form_a_cluster("022334e", "0");
 }
 
 pub(crate) fn standbys_of_9fb1b317_form_a_cluster_with_a_new_restore(_: Variation) {
-    standbys_form_a_cluster("9fb1b317");
+    standbys_form_a_cluster("9fb1b317", "0");
 }
 
 pub(crate) fn standbys_of_6acfdb75_form_a_cluster_with_a_new_restore(_: Variation) {
-    standbys_form_a_cluster("6acfdb75");
+    standbys_form_a_cluster("6acfdb75", "0");
 }
 
 pub(crate) fn standbys_of_630f348e_form_a_cluster_with_a_new_restore(_: Variation) {
-    standbys_form_a_cluster("630f348e");
+    standbys_form_a_cluster("630f348e", "0");
 }
 
-fn standbys_form_a_cluster(release: &str) {
+pub(crate) fn standbys_of_0_8_0_form_a_cluster_with_a_new_restore(_: Variation) {
+    standbys_form_a_cluster("0.8.0", "1");
+}
+
+/// `jumps` is the number with which the release has finished node 1.
+fn standbys_form_a_cluster(release: &str, jumps: &str) {
     let mut site = with_standbys(release, 3);
     let backup = site.path("backup");
     let name = listed(&mut program("backup", &backup)).remove(0);
-    // The old release has finished node 1, without a jump.
-    let flags = ["--generation", &name, "--jumps", "0"];
+    let flags = ["--generation", &name, "--jumps", jumps];
     let told = succeeds(site.restore(0, &backup).args(flags));
     assert_says(&told, "Copied in this run: 0 B");
-    succeeds(site.restore(2, &backup).args(["--jumps", "0"]));
+    succeeds(site.restore(2, &backup).args(["--jumps", jumps]));
     site.start();
     for node in site.cluster.all() {
         assert_content(&mut site.cluster, &TOPICS, node, 0);

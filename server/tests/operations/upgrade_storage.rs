@@ -1,4 +1,4 @@
-//! Killed, compressed and encrypted folders of earlier releases and their backups, under this
+//! Killed, compressed, encrypted and converted folders of releases and their backups, under this
 //! build.
 //!
 //! `scripts/make-storage-fixtures` wrote the archives, each with lists of what it holds.
