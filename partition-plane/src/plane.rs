@@ -421,7 +421,7 @@ impl PartitionPlane {
             let _ = self.parking.park(group, parked, &self.cx.limits);
             self.call_group(group, |group, cx| {
                 group.create_files(cx);
-                group.on_parked_for_conversion(from);
+                group.on_parked_for_conversion(from, cx);
             });
         }
     }

@@ -85,6 +85,8 @@ pub(super) struct Conversion {
     /// The writes of the new files, once they have begun.
     writes: Option<IoSequence>,
     is_written: bool,
+    /// The tick from which a backup that parks its primary's frames counts as lagging.
+    pub(super) late_from: Option<u64>,
 }
 
 impl Group {
@@ -195,9 +197,13 @@ impl Group {
 
     /// Counts a parked frame of the primary as its heartbeat, so that a backup with a slow disk
     /// starts no election.
-    pub(crate) fn on_parked_for_conversion(&mut self, from: ReplicaId) {
-        if self.conversion.is_some() && from == self.part.replica.primary() {
-            self.part.replica.postpone_heartbeat();
+    pub(crate) fn on_parked_for_conversion(&mut self, from: ReplicaId, cx: &Context) {
+        if let Some(conversion) = &mut self.conversion
+            && from == self.part.replica.primary()
+        {
+            let late_from = cx.now + u64::from(cx.timers.heartbeat);
+            conversion.late_from.get_or_insert(late_from);
+            self.part.replica.resume_heartbeats(0, 0);
         }
     }
 

@@ -75,12 +75,12 @@ impl Group {
         }
         let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
+        let superblock =
+            Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
         if in_memory {
             // An interrupted conversion may have recorded a checkpoint in the superblock.
             boot.commit_min = Op::ZERO;
         }
-        let superblock =
-            Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
         if let Some(checkpoint) = recovered.checkpoint.as_ref().filter(|_| in_memory) {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());

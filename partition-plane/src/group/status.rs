@@ -158,10 +158,12 @@ impl Group {
         core.or(own.map(|(_, reason)| reason))
     }
 
-    /// Whether a backup has waited too long for its files to be created. The frames that would show
-    /// its lag are parked meanwhile.
-    pub(crate) fn is_late_creating_files(&self, now: u64) -> bool {
-        now >= self.storage.superblock.late_from() && !self.part.replica.leads()
+    /// Whether a backup has waited too long for its files to be created or converted. The frames
+    /// that would show its lag are parked meanwhile.
+    pub(crate) fn is_late_writing_files(&self, now: u64) -> bool {
+        let of_conversion = self.conversion.as_ref().and_then(|it| it.late_from);
+        (now >= self.storage.superblock.late_from() || of_conversion.is_some_and(|it| now >= it))
+            && !self.part.replica.leads()
     }
 
     /// Whether something committed is not applied here, or is being fetched.

@@ -173,6 +173,7 @@ impl Group {
     fn awaits_peers(&self) -> bool {
         self.older_primary.may_lack_base_state() && self.part.replica.is_normal()
             || self.transfer.is_active()
+            || self.conversion.is_some()
             || !self.part.replica.is_member()
             || self.part.faults.is_damaged()
     }

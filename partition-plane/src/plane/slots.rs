@@ -149,7 +149,7 @@ impl Slot {
                 // A backup that waits too long for its files lags, but the frames that would show
                 // it are parked.
                 let lag = group
-                    .is_late_creating_files(cx.now)
+                    .is_late_writing_files(cx.now)
                     .then_some(Unready::Lagging);
                 group.unready().or(lag)
             }

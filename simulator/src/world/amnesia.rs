@@ -18,6 +18,13 @@ impl Healed {
     pub(super) fn harm(&mut self, node: u8) {
         self.0.remove(&node);
     }
+
+    /// A replica has missed a conversion, and so gives up its log.
+    pub(super) fn give_up(&mut self, node: u8, key: GroupKey) {
+        if let Some(existed) = self.0.get_mut(&node) {
+            existed.insert(key);
+        }
+    }
 }
 
 impl World {

@@ -283,6 +283,9 @@ impl World {
         {
             self.counters.add("partitions that closed to open again", 1);
             self.set_aside(node, group);
+            if let Some(key) = self.key_on(node, group) {
+                self.healed.give_up(node, key);
+            }
         }
         if metadata_installed {
             self.oracles.faithful.installed(node);
