@@ -34,7 +34,7 @@ async fn system(client: &IggyClient, nodes: usize, way: Way) {
         assert!(client.get_client(me).await.unwrap().is_some());
     }
     for (scope, updatable) in [
-        (OptionsScope::Topic, 4),
+        (OptionsScope::Topic, 5),
         (OptionsScope::Stream, 1),
         (OptionsScope::User, 2),
     ] {

@@ -121,7 +121,12 @@ fn execute(cluster: &Cluster, plan: &Plan) -> (usize, Outcome<()>) {
             return (made, Err(error.into()));
         }
     }
-    (plan.changes.len(), Ok(()))
+    // Conversions can take long, so the other changes do not wait for them.
+    let wait = |change| {
+        let waited = executor.wait(change);
+        waited.map_err(|error| format!("cannot {change}: {error}").into())
+    };
+    (plan.changes.len(), plan.changes.iter().try_for_each(wait))
 }
 
 fn plan_lines(plan: &Plan) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! `biplane topic`: create, describe, alter, copy, purge and delete.
 
+pub(super) mod conversion;
 mod copy;
 pub(super) mod declared;
 mod description;
@@ -14,6 +15,7 @@ use biplane_wire::{ErrorCode, TlvField};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
+use self::conversion::Step;
 use self::description::{OptionText, description, with_numbers};
 use self::losses::Losses;
 use super::list::{self, ListArgs};
@@ -40,8 +42,8 @@ pub(in crate::tools) enum TopicCommand {
     Create(CreateArgs),
     /// Show the options and the partitions of a topic
     Describe(DescribeArgs),
-    /// Change the limits, the name or the number of partitions of a topic. Lower limits, strict
-    /// retention and another number of partitions can delete messages
+    /// Change the limits, the durability, the name or the number of partitions of a topic. Lower
+    /// limits, strict retention and another number of partitions can delete messages
     Alter(AlterArgs),
     /// Copy the messages, options and groups of a topic from this or another cluster, a backup, or
     /// Apache Iggy. Exit code 0: complete; 1: run it again; 3: the topics do not match
@@ -122,6 +124,10 @@ pub(in crate::tools) struct AlterArgs {
     /// last partitions with their messages
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
+    /// persisted converts a replicated topic while applications run, waits for the end, and cannot
+    /// be undone. replicated opts an unconverted topic out of automatic conversion
+    #[arg(long, value_parser = ["replicated", "persisted"])]
+    durability: Option<String>,
     /// The new name
     #[arg(long, value_parser = values::new_name)]
     name: Option<String>,
@@ -189,10 +195,11 @@ pub(in crate::tools) fn run(command: TopicCommand) -> ExitCode {
 
 fn describe(args: &DescribeArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let topic = details(
-        &cluster,
-        &args.topic_address.resolve(&cluster, Intent::Use)?,
-    )?;
+    let address = &args.topic_address.resolve(&cluster, Intent::Use)?;
+    let mut topic = details(&cluster, address)?;
+    if let Some(count) = conversion::converted(&cluster, address, &topic) {
+        topic[description::CONVERTED] = count.into();
+    }
     args.common
         .show(&with_numbers(&topic), || description(&topic));
     Ok(())
@@ -334,8 +341,8 @@ fn create(args: &CreateArgs) -> Outcome<()> {
             let topic = details(&cluster, topic_address)?;
             if let Some(key) = durability::weaker_option(&args.shape.options(), &topic) {
                 return Err(format!(
-                    "{topic_address} exists, but its {key} is not persisted, and cannot change; \
-                     `biplane topic copy` copies its messages into a new topic"
+                    "{topic_address} exists, but its {key} is not persisted; `biplane topic alter \
+                     --durability persisted` converts it"
                 )
                 .into());
             }
@@ -433,8 +440,9 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     }
     let mut patch = args.limits.options();
     patch.extend(args.name.as_ref().map(|name| ("name".into(), json!(name))));
-    if patch.is_empty() && args.partitions.is_none() {
-        let flags = "--retention, --max-size, --retention-mode, --partitions or --name";
+    if patch.is_empty() && args.partitions.is_none() && args.durability.is_none() {
+        let flags =
+            "--retention, --max-size, --retention-mode, --durability, --partitions or --name";
         return Err(format!("say what to change: {flags}").into());
     }
     let cluster = args.common.connect()?;
@@ -448,16 +456,28 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     let after = args.partitions.map_or(before, u64::from);
     let losses = Losses::of(&topic, &args.limits, after);
     let deleted = losses.parts.join(", and ");
+    let wanted = args.durability.as_deref();
+    let step = wanted.map_or(Ok(None), |wanted| Step::to(wanted, &topic));
+    let step = step.map_err(|why| format!("{topic_address} {why}"))?;
+    let change = match step {
+        Some(Step::Convert) => format!("convert {topic_address} to persisted for good"),
+        _ => format!("alter {topic_address}"),
+    };
     if !deleted.is_empty() {
         args.topic_address
             .resolve(&cluster, Intent::DeleteOrGrant)?;
         losses.explain_delays(&cluster, topic_address);
-        let action = format!("alter {topic_address}, and delete {deleted}");
+        let action = format!("{change}, and delete {deleted}");
         args.consent.require_for(&cluster, &path, &topic, &action)?;
         // A later step may fail after partitions have been deleted.
         words::complain(format_args!("this will {action}"));
+    } else if step == Some(Step::Convert) {
+        args.consent.require_for(&cluster, &path, &topic, &change)?;
     }
     let explain = |error| topic_address.explain(error, "manage");
+    // This comes first, so that a refusal leaves the topic as it was.
+    let begun = step.map(|it| it.begin(&cluster, topic_address, &topic));
+    begun.transpose().map_err(explain)?;
     let resize = |method, target: &str, body| {
         let is_done = |now: &Value| now["partitions_count"] == after;
         change_once(
@@ -487,10 +507,12 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     if after > before {
         resize("POST", &partitions, json!({ "partitions_count": count }))?;
     }
+    step.map_or(Ok(()), |it| it.wait(&cluster, topic_address, &topic))?;
     let altered = with_numbers(&cluster.read(&path)?);
+    let state = wanted.map_or_else(String::new, |it| format!(" It is {it}, and stays so."));
     args.common.show(&altered, || match deleted.as_str() {
-        "" => format!("Altered {topic_address}."),
-        _ => format!("Altered {topic_address}. This deletes {deleted}."),
+        "" => format!("Altered {topic_address}.{state}"),
+        _ => format!("Altered {topic_address}.{state} This deletes {deleted}."),
     });
     Ok(())
 }

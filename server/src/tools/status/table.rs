@@ -44,6 +44,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     }
     freeze(&mut out, status);
     feature_level(&mut out, status);
+    conversion(&mut out, status);
     compression(&mut out, status);
     encryption_keys(&mut out, status);
     reasons(&mut out, status);
@@ -191,6 +192,28 @@ fn feature_level(out: &mut String, status: &ClusterStatus) {
     let _ = writeln!(out, "\nfeature level {cluster} of {build}");
     for obstacle in items(&report["obstacles"]) {
         let _ = writeln!(out, "  {}", word(obstacle));
+    }
+}
+
+/// The progress of the running conversions, which every node reports for the whole cluster.
+fn conversion(out: &mut String, status: &ClusterStatus) {
+    let mut reports = status.nodes.iter().map(|node| node.field("/conversion"));
+    let Some(report) = reports.find(|report| report["topics"][0].is_object()) else {
+        return;
+    };
+    let sum = |key| {
+        items(&report["topics"])
+            .map(|it| number(&it[key]))
+            .sum::<u64>()
+    };
+    let topics = words::counted(items(&report["topics"]).count() as u64, "topic");
+    let (done, all) = (
+        sum("converted"),
+        words::counted(sum("partitions"), "partition"),
+    );
+    let _ = writeln!(out, "\nconverting {topics} to persisted: {done} of {all}");
+    if report["waits_for"].is_string() {
+        let _ = writeln!(out, "  waiting for {}", word(&report["waits_for"]));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use biplane_metadata_plane::options::{
-    ACCEPT_LOSS_ON_CRASH, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting,
+    ACCEPT_LOSS_ON_CRASH, Durability, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting,
 };
 use biplane_wire::request::OptionScope;
 use biplane_wire::v12::status::{OPTION_NOT_RESETTABLE, OPTION_NOT_UPDATABLE, READ_ONLY_OPTION};
@@ -14,7 +14,8 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::core::options::{
-    KEEP_UNREAD, READ_ONLY, RESETTABLE, RESIZE, RETENTION_MODE, STRICT, UPDATABLE, catalog, flags,
+    DURABILITY, KEEP_UNREAD, READ_ONLY, RESETTABLE, RESIZE, RETENTION_MODE, STRICT, UPDATABLE,
+    catalog, flags,
 };
 use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::call::Call;
@@ -113,6 +114,20 @@ pub(super) fn values_of(key: &str) -> &'static str {
     }
 }
 
+/// Why an update to this durability can be refused.
+fn conversion_rule(wanted: Durability) -> &'static str {
+    match wanted {
+        Durability::Persisted => {
+            "can become `persisted` only at feature level 6, and while no node runs Apache Iggy or \
+             an older release; see `biplane status`"
+        }
+        Durability::Replicated => {
+            "cannot become `replicated` once the topic is persisted or converting; create a \
+             replicated topic, and fill it with `biplane topic copy`"
+        }
+    }
+}
+
 fn bad_value(answer: Answer, key: &str) -> Answer {
     answer.about(&shown_key(key), &format!("must be {}", values_of(key)))
 }
@@ -207,10 +222,18 @@ impl OptionValues {
             has(RETENTION_MODE, STRICT).then_some(RETENTION_MODE),
             self.0.contains_key(preallocation).then_some(preallocation),
         ];
-        let mut suspects = suspects.into_iter().flatten();
-        let first = suspects.next()?;
-        let mut rules = vec![format!("must be {}", values_of(first))];
-        rules.extend(suspects.map(|key| format!("`{key}` must be {}", values_of(key))));
+        let suspects = suspects.into_iter().flatten();
+        let suspects = suspects.map(|key| (key, format!("must be {}", values_of(key))));
+        let conversion = match (purpose, self.0.get(DURABILITY)) {
+            (Purpose::Update | Purpose::Patch(_), Some(OptionValue::Text(value))) => {
+                Durability::from_name(value).map(|it| (DURABILITY, conversion_rule(it).to_owned()))
+            }
+            _ => None,
+        };
+        let mut suspects = suspects.chain(conversion);
+        let (first, rule) = suspects.next()?;
+        let mut rules = vec![rule];
+        rules.extend(suspects.map(|(key, rule)| format!("`{key}` {rule}")));
         Some((first, rules.join("; ")))
     }
 
@@ -227,7 +250,9 @@ impl OptionValues {
         let mut keys = self.0.keys().chain(reset).map(String::as_str);
         let may_set = |key: &str| match purpose {
             Purpose::Creation => flags(key) != READ_ONLY && !RECORD_FIELDS.contains(&key),
-            Purpose::Update => [COMPRESSION, EXPIRY, SIZE_LIMIT, RETENTION_MODE].contains(&key),
+            Purpose::Update => {
+                [COMPRESSION, EXPIRY, SIZE_LIMIT, DURABILITY, RETENTION_MODE].contains(&key)
+            }
             Purpose::Patch(_) => flags(key) & UPDATABLE != 0,
         };
         let may_reset = |key: &str| flags(key) & RESETTABLE != 0;

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::inventory::Inventory;
 use crate::tools::commands::rights::named::{NamedRights, ScopeIds};
+use crate::tools::commands::topic::conversion::Step;
 use crate::tools::commands::topic::declared::{self, text};
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::user;
@@ -109,6 +110,7 @@ pub(super) enum Work {
         seen: Value,
         partitions: u32,
         patch: Map<String, Value>,
+        durability: Option<Step>,
     },
     /// `seen` is null if the plan creates the topic.
     CreateGroup {
@@ -236,6 +238,19 @@ impl<'a> Executor<'a> {
         rights.permissions(self.ids.insert(ids))
     }
 
+    /// Waits for the conversion of a change that has been made, if it has one.
+    pub(super) fn wait(&self, change: &Change) -> Outcome<()> {
+        match &change.work {
+            Work::AlterTopic {
+                address,
+                seen,
+                durability: Some(step),
+                ..
+            } => step.wait(self.cluster, address, seen),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn make(&mut self, change: &Change) -> Outcome<()> {
         let cluster = self.cluster;
         let name = change.subject.name();
@@ -255,7 +270,11 @@ impl<'a> Executor<'a> {
                 seen,
                 partitions,
                 patch,
-            } => declared::alter(cluster, address, seen, *partitions, patch),
+                durability,
+            } => {
+                durability.map_or(Ok(()), |step| step.begin(cluster, address, seen))?;
+                declared::alter(cluster, address, seen, *partitions, patch)
+            }
             Work::CreateGroup { address, seen } => {
                 let groups = format!("{}/consumer-groups", address.path());
                 unless_existing(

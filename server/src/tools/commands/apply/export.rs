@@ -4,7 +4,6 @@
 
 use std::fmt::Write as _;
 
-use biplane_metadata_plane::options::ACCEPT_LOSS_ON_CRASH;
 use biplane_metadata_plane::state::permissions::Action;
 use clap::Args;
 use serde_json::{Value, json};
@@ -16,6 +15,7 @@ use crate::core::options::{DURABILITY, FACTOR};
 use crate::tools::commands::Common;
 use crate::tools::commands::checkpoint_group::{belongs_to_copy, is_checkpoint_group};
 use crate::tools::commands::rights::named::NamedRights;
+use crate::tools::commands::topic::conversion::has_opted_out;
 use crate::tools::commands::topic::declared::{SEGMENT_SIZE, SIZE_LIMIT};
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::{terminal, words};
@@ -128,11 +128,6 @@ fn options(topic: &Value) -> Vec<(&'static str, Value)> {
         entries.push((settings::file_key(key), value));
     }
     entries
-}
-
-fn has_opted_out(topic: &Value) -> bool {
-    let value = &topic["options"][ACCEPT_LOSS_ON_CRASH]["value"];
-    *value == true || value == "true"
 }
 
 fn users(

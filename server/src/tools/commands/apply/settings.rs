@@ -10,7 +10,7 @@ use biplane_wire::TlvField;
 use biplane_wire::request::OptionScope;
 use serde_json::Value;
 
-use crate::core::options::{self, FACTOR, UPDATABLE};
+use crate::core::options::{self, FACTOR, RESETTABLE};
 use crate::driver::http::check_topic_option;
 use crate::tools::commands::topic::declared::{self, EXPIRY, SEGMENT_SIZE, SIZE_LIMIT};
 use crate::tools::commands::values::{self, UNLIMITED};
@@ -37,8 +37,9 @@ pub(super) fn file_key(key: &str) -> &str {
     }
 }
 
+/// Whether an update can set any value, and so the default if the file omits the key.
 pub(super) fn is_alterable(key: &str) -> bool {
-    options::flags(key) & UPDATABLE != 0
+    options::flags(key) & RESETTABLE != 0
 }
 
 fn value_of(field: TlvField<'_>) -> Value {

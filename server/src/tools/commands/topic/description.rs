@@ -4,12 +4,16 @@ use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
 use biplane_wire::{TlvField, TlvKind};
 use serde_json::{Value, json};
 
+use super::conversion::is_converting;
 use super::durability::is_persisted;
-use crate::core::options::{COMPRESSION, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE};
+use crate::core::options::{COMPRESSION, DURABILITY, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE};
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
 use crate::tools::words;
+
+/// The member that `describe` adds to the details of a converting topic.
+pub(super) const CONVERTED: &str = "converted_partitions_count";
 
 /// The options that are shown even if the user has not set them.
 const BASIC_OPTIONS: [&str; 5] = [
@@ -103,6 +107,16 @@ pub(super) fn description(topic: &Value) -> String {
     if is_persisted(topic) {
         options
             .retain(|key, it| key != "consumer_offset_durability" || it["value"] != "replicated");
+    }
+    if is_converting(topic) {
+        let state = match topic.get(CONVERTED) {
+            Some(count) => {
+                let all = words::counted(number(&topic["partitions_count"]), "partition");
+                format!("converting, {count} of {all}")
+            }
+            None => "converting".to_owned(),
+        };
+        options.insert(DURABILITY.to_owned(), json!({ "value": state }));
     }
     for (key, option) in &options {
         if BASIC_OPTIONS.contains(&key.as_str()) || option["explicit"] == true {

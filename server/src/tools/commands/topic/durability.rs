@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use crate::core::options::DURABILITY;
 use crate::tools::connect::{Cluster, Outcome};
 
-const REPLICATED: &str = Durability::Replicated.as_str();
-const PERSISTED: &str = Durability::Persisted.as_str();
+pub(super) const REPLICATED: &str = Durability::Replicated.as_str();
+pub(super) const PERSISTED: &str = Durability::Persisted.as_str();
 
 type Options = Map<String, Value>;
 

@@ -3,24 +3,29 @@
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use biplane_metadata_plane::options::{REQUEST_PARTITIONS_MAX, SEGMENT_BYTES_MIN};
+use biplane_metadata_plane::options::{
+    ACCEPT_LOSS_ON_CRASH, CONVERSION, REQUEST_PARTITIONS_MAX, SEGMENT_BYTES_MIN,
+};
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_wire::GroupId;
 use serde_json::{Map, Value};
 
 use super::Plan;
-use crate::core::options::{COMPRESSION, FACTOR, GZIP_NOTICE, RESIZE, RETENTION_MODE, STRICT};
+use crate::core::options::{
+    COMPRESSION, DURABILITY, FACTOR, GZIP_NOTICE, RESIZE, RETENTION_MODE, STRICT,
+};
 use crate::tools::commands::apply::change::{Change, Difference, Subject, Work};
 use crate::tools::commands::apply::file::{Declaration, Located, Topic};
 use crate::tools::commands::apply::inventory::{Inventory, Stream, id_of};
 use crate::tools::commands::apply::settings;
 use crate::tools::commands::checkpoint_group::belongs_to_copy;
+use crate::tools::commands::topic::conversion::{OLDER_PRIMARY, Step};
 use crate::tools::commands::topic::declared::{self, SIZE_LIMIT};
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::names::Target;
-use crate::tools::status::table::number;
+use crate::tools::status::table::{number, word};
 use crate::tools::words;
 
 const PREALLOCATE: &str = "preallocate_segments";
@@ -33,8 +38,8 @@ struct Planner<'a> {
     plan: &'a mut Plan,
     cluster: &'a Cluster,
     inventory: &'a Inventory,
-    /// The cluster's feature level, if the caller may read it.
-    level: OnceCell<Option<u64>>,
+    /// The primary's status, if the caller may read it.
+    status: OnceCell<Option<Value>>,
 }
 
 /// A topic of the file, and what the cluster has under its names.
@@ -102,7 +107,7 @@ pub(super) fn plan(
         plan,
         cluster,
         inventory,
-        level: OnceCell::new(),
+        status: OnceCell::new(),
     };
     let mut all = Vec::new();
     for (stream_name, topics) in &declaration.streams {
@@ -184,12 +189,42 @@ impl Planner<'_> {
         }
     }
 
-    fn require_level(&mut self, line: usize, needed: u64, what: &str) {
-        let level = self.level.get_or_init(|| {
+    fn status(&self) -> Option<&Value> {
+        let read = || {
             let may_read = self.inventory.allows(Action::ReadServers);
-            let status = may_read.then(|| self.cluster.read("/status").ok())??;
-            status["feature_level"]["cluster"].as_u64()
-        });
+            may_read.then(|| self.cluster.read("/status").ok())?
+        };
+        self.status.get_or_init(read).as_ref()
+    }
+
+    /// Returns what an existing topic needs for the file's durability. No key means no change.
+    fn durability_step(&mut self, topic: &Listed<'_>, record: &Value) -> Option<Step> {
+        let Located { line, value } = topic.wanted.options.get(DURABILITY)?;
+        let subject = topic.subject();
+        let step = Step::to(&declared::text(value), record).unwrap_or_else(|why| {
+            self.plan.refuse(*line, format!("{subject} {why}"));
+            None
+        })?;
+        let refusal = match self.status().map(|status| &status[CONVERSION]) {
+            // The topic is `replicated` as the file says, and this primary will not convert it.
+            Some(Value::Null) if step == Step::OptOut => return None,
+            Some(Value::Null) => Some(OLDER_PRIMARY.to_owned()),
+            Some(report) => report["refusal"]
+                .is_string()
+                .then(|| word(&report["refusal"])),
+            None => None,
+        };
+        if let Some(why) = refusal.filter(|_| step == Step::Convert) {
+            let cause = format!("cannot convert {subject}: {why}");
+            self.plan.refuse(*line, cause);
+        }
+        Some(step)
+    }
+
+    fn require_level(&mut self, line: usize, needed: u64, what: &str) {
+        let level = self
+            .status()
+            .and_then(|it| it["feature_level"]["cluster"].as_u64());
         if let Some(level) = level.filter(|level| *level < needed) {
             let cause = format!(
                 "{what} needs feature level {needed}, and the cluster has {level}; see `biplane \
@@ -293,8 +328,18 @@ impl Planner<'_> {
             values.push(difference("partitions", &before.into(), &after.into()));
             risks.push("keys will map to other partitions".to_owned());
         }
+        let durability = self.durability_step(topic, record);
+        let to_persisted = |old: &str| difference(DURABILITY, &old.into(), &"persisted".into());
+        values.extend(durability.map(|step| match step {
+            Step::OptOut => difference(ACCEPT_LOSS_ON_CRASH, &false.into(), &true.into()),
+            Step::Convert => to_persisted("replicated"),
+            Step::Wait => to_persisted("converting"),
+        }));
+        if durability == Some(Step::Convert) {
+            risks.push("the conversion cannot be undone".to_owned());
+        }
         let mut patch = Map::new();
-        for key in settings::keys().filter(|key| *key != FACTOR) {
+        for key in settings::keys().filter(|key| ![FACTOR, DURABILITY].contains(key)) {
             let is_alterable = settings::is_alterable(key);
             let new = match topic.wanted.options.get(key) {
                 Some(given) => given.value.clone(),
@@ -338,6 +383,7 @@ impl Planner<'_> {
             seen: record.clone(),
             partitions: after,
             patch,
+            durability,
         };
         let mut change = Change::new(subject, work);
         change.values = values;
