@@ -4,6 +4,7 @@ mod apply_codes;
 mod apply_model;
 mod behaviour;
 mod captured;
+mod conversions;
 mod damage;
 mod durability;
 mod exactly_once;

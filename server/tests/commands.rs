@@ -6,6 +6,7 @@ mod audit;
 mod balancer;
 mod bench;
 mod clear_text;
+mod conversion;
 mod copy;
 mod daily;
 mod derived_credentials;

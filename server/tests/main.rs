@@ -9,6 +9,7 @@ mod catch_up;
 mod checker_rules;
 mod commands;
 mod compression;
+mod conversion;
 mod crash;
 mod damage;
 mod deploy;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use self::backup::Status;
 use self::node::{OlderPeer, State};
-use crate::backup::site::{STREAM, Site, assert_says};
+use crate::backup::site::{STREAM, Site, assert_says, ends_with, succeeds};
 use crate::support::deployment::{LIMIT, SECRET};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
@@ -25,9 +25,8 @@ fn partition() -> GroupId {
     GroupId::partition(0, 0, 0).unwrap()
 }
 
-/// Starts the nodes under node 0, replaces the last by the mock, and creates a stream.
-fn replace_last(site: &mut Site, state: State) -> OlderPeer {
-    let last = site.cluster.len() - 1;
+/// Starts the nodes with settings that the mock can join.
+fn start_under_node_0(site: &mut Site) {
     site.cluster.set_all("IGGY_CLUSTER_AUTH_ENABLED", "false");
     // Without the cluster's secret each node would sign tokens with a key of its own.
     site.cluster
@@ -45,9 +44,19 @@ fn replace_last(site: &mut Site, state: State) -> OlderPeer {
         site.cluster.start(primary);
         site.cluster.wait_all_ready();
     }
+}
+
+fn swap_last(site: &mut Site, state: State) -> OlderPeer {
+    let last = site.cluster.len() - 1;
     site.cluster.kill(&[last]);
     let address = site.cluster.ports(last).replica.address;
-    let peer = OlderPeer::start(address, last as u8 + 1, state);
+    OlderPeer::start(address, last as u8 + 1, state)
+}
+
+/// Starts the nodes under node 0, replaces the last by the mock, and creates a stream.
+fn replace_last(site: &mut Site, state: State) -> OlderPeer {
+    start_under_node_0(site);
+    let peer = swap_last(site, state);
     site.call("POST", "/streams", json!({ "name": STREAM }));
     peer
 }
@@ -179,4 +188,51 @@ fn the_first_ops_of_a_view_follow_its_start_and_commit_on_both_planes() {
 #[ignore = "slow: scripts/test-thorough"]
 fn they_also_commit_where_the_ring_is_faster_than_the_start_of_the_view() {
     commits_after_a_failover(5, &[0, 3], Duration::from_millis(500));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn no_conversion_begins_beside_the_older_peer() {
+    let mut site = Site::new(3);
+    let _peer = start(&mut site, "replicated");
+    let told = ends_with(1, &mut site.conversion_command(PLACE.0));
+    assert_says(&told, "replica 2 runs Apache Iggy or an older release");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn its_acknowledgements_do_not_count_for_a_converted_partition() {
+    let mut site = Site::new(3);
+    start_under_node_0(&mut site);
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    for name in ["converted", "other"] {
+        let options = json!({ "durability": "replicated" });
+        site.post_topic(&json!({ "name": name, "partitions_count": 1, "options": options }));
+    }
+    succeeds(&mut site.conversion_command("converted"));
+    let peer = swap_last(&mut site, State::default());
+    for (id, topic) in [(0, "converted"), (1, "other")] {
+        site.send((topic, 0), 3, 10);
+        wait_until("the ops at the older peer", LIMIT, || {
+            let group = GroupId::partition(0, id, 0).unwrap();
+            let applied = peer.state().groups.get(&group).map(|it| it.commit_min);
+            (applied >= Some(3))
+                .then_some(())
+                .ok_or(format!("{applied:?}"))
+        });
+    }
+    let mut client = site.cluster.raw(0);
+    client.set_patience(Duration::from_secs(3));
+    site.cluster.kill(&[1]);
+    let mut send = |topic| {
+        client.next_request();
+        client.write(
+            Operation::SendMessages,
+            &send_body(STREAM, topic, 0, 9, b"x"),
+        )
+    };
+    send("other").unwrap();
+    send("converted").unwrap_err();
+    site.cluster.start(1);
+    site.send(("converted", 0), 1, 10);
 }

@@ -20,7 +20,7 @@ mod readiness;
 mod ring;
 mod runner;
 mod scenario;
-mod upgrade;
+pub(crate) mod upgrade;
 mod upgrade_storage;
 mod variation;
 mod workload;

@@ -9,12 +9,12 @@ use std::process::Command;
 use super::site::{files, succeeds};
 use crate::support::TestFolder;
 
-pub(super) struct Power {
+pub(crate) struct Power {
     state: TestFolder,
 }
 
 impl Power {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let state = TestFolder::new();
         let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup");
         for name in ["power", "kill"] {
@@ -27,7 +27,7 @@ impl Power {
     }
 
     /// Every process that writes to `folder` before a cut needs these.
-    pub(super) fn variables(&self, folder: &Path) -> [(&'static str, String); 3] {
+    pub(crate) fn variables(&self, folder: &Path) -> [(&'static str, String); 3] {
         let text = |path: &Path| path.display().to_string();
         [
             ("LD_PRELOAD", text(&self.state.path().join("power.so"))),
@@ -47,7 +47,7 @@ impl Power {
     }
 
     /// The process that writes to `folder` must have been killed.
-    pub(super) fn cut(&self, folder: &Path) {
+    pub(crate) fn cut(&self, folder: &Path) {
         for (path, content) in files(folder) {
             let inode = fs::metadata(&path).expect("a file").ino();
             let synced = fs::read(self.state.path().join(inode.to_string())).unwrap_or_default();

@@ -19,14 +19,14 @@ use crate::support::wait_until;
 
 const INTERVAL: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL";
 
-pub(super) struct Follower {
+pub(crate) struct Follower {
     child: Child,
     log: PathBuf,
 }
 
 impl Follower {
     /// `restore` is the command for node 0 of `target`.
-    pub(super) fn start(target: &Site, mut restore: Command) -> Self {
+    pub(crate) fn start(target: &Site, mut restore: Command) -> Self {
         let log = target.path("follower.log");
         let file = File::create(&log).unwrap();
         restore.arg("--follow");
@@ -42,7 +42,7 @@ impl Follower {
         })
     }
 
-    pub(super) fn wait_to_have(&self, generation: &str) -> String {
+    pub(crate) fn wait_to_have(&self, generation: &str) -> String {
         self.wait_for(&format!("has generation {generation},"))
     }
 
@@ -65,7 +65,7 @@ pub(super) fn back_up(mut backup: impl FnMut() -> Command) -> String {
     listed(&mut backup()).remove(0)
 }
 
-pub(super) fn finish(target: &Site, node: usize, backup: &Path, generation: &str) -> Command {
+pub(crate) fn finish(target: &Site, node: usize, backup: &Path, generation: &str) -> Command {
     let mut command = target.restore(node, backup);
     command.args(["--generation", generation]);
     command

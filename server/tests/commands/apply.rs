@@ -34,7 +34,7 @@ fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 impl Site {
     /// Saves `file`, and returns the command that applies it.
-    fn apply_command(&self, file: impl AsRef<[u8]>, flags: &str) -> Command {
+    pub(super) fn apply_command(&self, file: impl AsRef<[u8]>, flags: &str) -> Command {
         let path = self.cluster.folder().join("state.toml");
         std::fs::write(&path, file).unwrap();
         self.command(format!("apply {} {flags}", path.display()).trim())

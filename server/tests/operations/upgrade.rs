@@ -88,7 +88,7 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
     }
 }
 
-pub(super) fn unpack(archive: &str, cluster: &Deployment) {
+pub(crate) fn unpack(archive: &str, cluster: &Deployment) {
     let unpacked = Command::new("tar")
         .arg("-xzf")
         .arg(Path::new(ARCHIVES).join(archive))

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::StreamRecord;
+use biplane_wire::v12::Context;
 use biplane_wire::{
     AckLevel, BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, Consumer,
     ConsumerKind, EvictionHeader, EvictionReason, HEADER_SIZE, Header as _, Identifier, Message,
@@ -73,6 +74,8 @@ pub(crate) struct RawClient {
     client: u128,
     session: u64,
     request: u64,
+    /// What requests of protocol 0.12 assume of their partition.
+    pub(crate) context: Context,
 }
 
 impl RawClient {
@@ -92,6 +95,7 @@ impl RawClient {
             client,
             session: 0,
             request: 1,
+            context: Context::default(),
         })
     }
 
@@ -177,6 +181,7 @@ impl RawClient {
             client: 7,
             session: 0,
             request: 1,
+            context: Context::default(),
         }
     }
 
@@ -393,6 +398,7 @@ impl RawClient {
         } else {
             header.set_request(RequestNumber(self.request));
         }
+        self.context.put(&mut header);
         header.frame.set_size((HEADER_SIZE + body.len()) as u32);
         // Not copied, since benchmarks send megabytes on the cores of the nodes.
         let mut parts = &mut [IoSlice::new(header.bytes()), IoSlice::new(body)][..];

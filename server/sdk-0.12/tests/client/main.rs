@@ -4,6 +4,7 @@ mod applications;
 mod calls;
 mod cli;
 mod commands;
+mod conversion;
 mod differential;
 mod external;
 mod faults;

@@ -1,0 +1,73 @@
+//! A folder of the previous release with many written partitions converts under applications.
+
+use std::time::Instant;
+
+use serde_json::json;
+
+use super::load::Load;
+use crate::backup::site::{STREAM, Site, assert_says, files, program, succeeds};
+use crate::support::background::Background;
+use crate::support::deployment::LIMIT;
+use crate::support::server::{old_program, program_under_test};
+
+const TOPIC: &str = "old";
+const PARTITIONS: u32 = 1_000;
+
+async fn converts(nodes: usize) {
+    let (mut site, power) = Site::with_power(nodes);
+    // Many partitions on a busy machine must cause no election, whose errors would fail the load.
+    site.cluster.set_all("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "5s");
+    (0..nodes).for_each(|node| site.cluster.install(node, &old_program()));
+    site.start();
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    site.post_topic(&json!({ "name": TOPIC, "partitions_count": PARTITIONS }));
+    (0..PARTITIONS).for_each(|partition| site.send((TOPIC, partition), 2, 100));
+    site.cluster.stop_all();
+    (0..nodes).for_each(|node| site.cluster.install(node, &program_under_test()));
+    site.start();
+    site.cluster.wait("level 6", |cluster| {
+        let report = cluster.report(0)?;
+        let refusal = report["conversion"]["refusal"].as_str();
+        refusal.map_or(Ok(()), |it| Err(it.to_owned()))
+    });
+    assert_eq!(site.durability(TOPIC), "replicated");
+
+    let load = Load::start(&mut site, TOPIC, PARTITIONS).await;
+    let began = Instant::now();
+    let mut command = Background::start(&mut site.conversion_command(TOPIC));
+    command.wait_long_for("It is persisted", 1, 10 * LIMIT);
+    println!(
+        "{}{nodes} nodes have converted in {:.1?}",
+        command.ends_with(0),
+        began.elapsed()
+    );
+    let sent = load.finish().await;
+    site.cut_power(&power);
+    site.start();
+    sent.assert_stored(&mut site, 2);
+    site.cluster.stop_all();
+
+    let data = site.cluster.data(0);
+    succeeds(&mut program("verify", &data));
+    let before = files(&data);
+    site.cluster.install(0, &old_program());
+    site.cluster.start(0);
+    assert_eq!(site.cluster.wait_exit(0).code(), Some(1));
+    assert_says(&site.cluster.log(0), "the folder is at feature level 6");
+    let after = files(&data);
+    let paths = before.keys().chain(after.keys());
+    let changed = Vec::from_iter(paths.filter(|path| before.get(*path) != after.get(*path)));
+    assert!(changed.is_empty(), "{changed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
+async fn an_old_folder_converts_on_one_node() {
+    converts(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release: scripts/rolling-upgrade"]
+async fn an_old_folder_converts_on_three_nodes() {
+    converts(3).await;
+}
