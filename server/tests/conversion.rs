@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use self::load::Load;
 use crate::backup::power::Power;
 use crate::backup::site::{STREAM, Site, assert_says, succeeds};
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::{PASSWORD, USER, server, wait_until};
 
 /// The `replicated` topic of [`Site::create_topics`].
@@ -86,10 +86,11 @@ impl Site {
     }
 
     /// No node runs yet. The nodes sync a `replicated` partition so late that a cut would show it.
-    fn with_power(nodes: usize) -> (Self, Power) {
-        let (mut site, power) = (Self::new(nodes), Power::new());
+    fn with_power(setup: Setup) -> (Self, Power) {
+        let (mut site, power) = (Self::new(setup.nodes), Power::new());
+        site.cluster = Deployment::new(setup);
         site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
-        for node in 0..nodes {
+        for node in site.cluster.all() {
             for (variable, value) in power.variables(&site.cluster.data(node)) {
                 site.cluster.set(node, variable, &value);
             }
@@ -106,7 +107,7 @@ impl Site {
 }
 
 async fn converts_under_applications(nodes: usize) {
-    let (mut site, power) = Site::with_power(nodes);
+    let (mut site, power) = Site::with_power(Setup::new(nodes));
     site.start();
     site.create_topics();
     site.send_to_all(5, 100);

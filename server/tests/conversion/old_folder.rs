@@ -7,16 +7,19 @@ use serde_json::json;
 use super::load::Load;
 use crate::backup::site::{STREAM, Site, assert_says, files, program, succeeds};
 use crate::support::background::Background;
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{LIMIT, Setup};
 use crate::support::server::{old_program, program_under_test};
 
 const TOPIC: &str = "old";
 const PARTITIONS: u32 = 1_000;
 
 async fn converts(nodes: usize) {
-    let (mut site, power) = Site::with_power(nodes);
-    // Many partitions on a busy machine must cause no election, whose errors would fail the load.
-    site.cluster.set_all("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "5s");
+    // With short timers, a thousand partitions on a busy machine would keep electing primaries.
+    let (mut site, power) = Site::with_power(Setup {
+        timers: "",
+        patience: 5 * LIMIT,
+        ..Setup::new(nodes)
+    });
     (0..nodes).for_each(|node| site.cluster.install(node, &old_program()));
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));
@@ -37,7 +40,7 @@ async fn converts(nodes: usize) {
     let mut command = Background::start(&mut site.conversion_command(TOPIC));
     command.wait_long_for("It is persisted", 1, 10 * LIMIT);
     println!(
-        "{}{nodes} nodes have converted in {:.1?}",
+        "{}nodes: {nodes}; the conversion took {:.1?}",
         command.ends_with(0),
         began.elapsed()
     );
