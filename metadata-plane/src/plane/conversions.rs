@@ -88,7 +88,8 @@ fn begin(stored: &OptionsMap, options: &mut TlvBuilder) {
 
 impl MetadataPlane {
     /// Whether a request would begin a conversion. A host must refuse it while a node may run a
-    /// release without conversions, and must [finish](Self::finish_conversion) those that it allows.
+    /// release without conversions, and must [finish](Self::finish_conversion) those that it
+    /// allows.
     pub fn begins_conversion(&self, operation: Operation, body: &[u8]) -> bool {
         durability_update(operation, body).is_some_and(|(update, wanted)| {
             let found = self.state().streams().topic(&update.stream, &update.topic);

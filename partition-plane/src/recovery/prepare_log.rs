@@ -168,7 +168,7 @@ pub(crate) fn path(paths: &Paths, spec: &GroupSpec) -> DiskPath {
     folder.join(FILE_NAME).expect("the name is allowed")
 }
 
-/// Returns the content of a log whose only record is `prepare`: its frame and that frame's checksum.
+/// Returns the content of a log whose only record is `prepare`: its frame and a checksum.
 pub(crate) fn file_with(prepare: &Message) -> Vec<u8> {
     let frame = prepare.to_vec();
     [&frame[..], &xxh3(&frame).to_le_bytes()].concat()

@@ -118,7 +118,7 @@ impl Superblock {
         self.frontier
     }
 
-    pub(super) fn checkpoint(&self) -> Op {
+    pub(crate) fn checkpoint(&self) -> Op {
         self.checkpoint
     }
 

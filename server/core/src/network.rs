@@ -269,9 +269,9 @@ impl Network {
             .filter(move |(_, link)| link.is_slow(busiest));
         slow.map(move |(peer, link)| {
             let message = format!(
-                "the link to replica {peer} falls behind at {} kB/s; another carries {} kB/s",
-                link.sent.per_second() / 1_000,
-                busiest / 1_000
+                "the link to replica {peer} falls behind at {} KiB/s; another carries {} KiB/s",
+                link.sent.per_second() / 1024,
+                busiest / 1024
             );
             let advice = "check the network and the load of that node";
             OperatorWarning {

@@ -28,6 +28,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "LOG_TARGET small_file report peers",
             // The subjects.
             "features history freeze settings disk_health leadership heartbeats incarnations clock",
+            "conversions",
             "Agreement",
             // Operator commands, and the calls from the core.
             "commands routing",

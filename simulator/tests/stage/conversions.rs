@@ -1,7 +1,5 @@
 //! A topic converts to `persisted`, and a fault strikes at every step of that. O37 judges the
 //! protocol. The script checks that the conversion ends, and that a power cut then loses nothing.
-//!
-//! `BIPLANE_CONVERSION_STEPS=all` tries every disk step and every set of nodes.
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::mutations::Bug;
@@ -30,11 +28,6 @@ fn is_at_switch(play: &Play, node: u8) -> bool {
         .replica(node, partition())
         .and_then(|it| it.applied_header());
     applied.is_some_and(|it| it.request().0 == (1 << 63) + 2)
-}
-
-fn steps() -> impl Iterator<Item = u64> {
-    let is_all = std::env::var("BIPLANE_CONVERSION_STEPS").is_ok_and(|it| it == "all");
-    (0..STEPS).step_by(if is_all { 1 } else { 7 })
 }
 
 impl Stage {
@@ -101,6 +94,7 @@ impl Stage {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_topic_converts_under_sends_without_an_election() {
     for replicas in [1, 3, 5] {
         perform_seeds(&[1], replicas, &[], |stage| {
@@ -116,9 +110,9 @@ fn a_topic_converts_under_sends_without_an_election() {
     }
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn any_nodes_crash_at_any_step() {
+/// Crashes every set of nodes at every `stride`th disk step.
+fn crash_any_nodes(stride: usize) {
+    let steps = || (0..STEPS).step_by(stride);
     for (replicas, sets) in [(1, 1..2), (3, 1..8)] {
         for (set, step) in sets.flat_map(|set| steps().map(move |step| (set, step))) {
             let mode = [POWER_CUT, CrashMode::KeepAll][(set + step) as usize % 2];
@@ -139,9 +133,9 @@ fn any_nodes_crash_at_any_step() {
     }
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn a_lost_disk_a_full_disk_or_a_purge_comes_at_any_step() {
+/// Loses a disk, purges, or fills disks at every `stride`th disk step.
+fn cause_other_faults(stride: usize) {
+    let steps = || (0..STEPS).step_by(stride);
     for (fault, step) in (0..4).flat_map(|fault| steps().map(move |step| (fault, step))) {
         perform_seeds(&[step + 1], 3, &[], |stage| {
             stage.begin_conversion();
@@ -161,6 +155,30 @@ fn a_lost_disk_a_full_disk_or_a_purge_comes_at_any_step() {
             stage.expect_durable();
         });
     }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn any_nodes_crash_at_some_steps() {
+    crash_any_nodes(7);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-long sweeps"]
+fn any_nodes_crash_at_every_step() {
+    crash_any_nodes(1);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_lost_disk_a_full_disk_or_a_purge_comes_at_some_steps() {
+    cause_other_faults(7);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-long sweeps"]
+fn a_lost_disk_a_full_disk_or_a_purge_comes_at_every_step() {
+    cause_other_faults(1);
 }
 
 /// One backup is cut off before the marker, and the others convert and go on. Returns the primary.
@@ -233,36 +251,82 @@ fn sends_go_on(stage: &mut Stage) {
     stage.expect_durable();
 }
 
+const ENDS: &str = "the conversion ends";
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn each_invariant_is_needed() {
-    let late = all_lose_power_beside_a_late_replica;
+fn no_log_in_memory_passes_the_marker() {
     assert_caught_with(Bug::MemoryPassesSwitch, "O37", &[], sends_go_on);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_replica_switches_only_with_a_quorum() {
     assert_caught_with(Bug::SwitchWithoutQuorum, "O37", &[], the_marker_is_lost);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_marker_is_synced_in_the_current_view() {
     assert_caught_with(
         Bug::SyncedInEarlierView,
         "O37",
         &[],
         all_are_killed_at_the_marker,
     );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn no_jump_follows_the_marker() {
     assert_caught_with(
         Bug::JumpFollowsSwitch,
-        "the conversion ends",
+        ENDS,
         &[],
         all_are_killed_at_the_marker,
     );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn no_replica_switches_in_a_longer_view() {
     assert_caught_with(
         Bug::SwitchInLongerView,
         "O37",
         &[],
         a_late_replica_joins_a_later_view,
     );
-    assert_caught_with(Bug::ConvertedAnswersPositions, "O37", &[], late);
-    assert_caught_with(Bug::ConvertedOffersToMemory, "O37", &[], late);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_converted_replica_tells_no_position() {
+    assert_caught_with(
+        Bug::ConvertedAnswersPositions,
+        "O37",
+        &[],
+        all_lose_power_beside_a_late_replica,
+    );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_converted_replica_offers_nothing_to_a_log_in_memory() {
+    assert_caught_with(
+        Bug::ConvertedOffersToMemory,
+        "O37",
+        &[],
+        all_lose_power_beside_a_late_replica,
+    );
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_folder_decides_the_durability() {
     assert_caught_with(
         Bug::OptionsDecideDurability,
-        "the conversion ends",
+        ENDS,
         &[],
-        late,
+        all_lose_power_beside_a_late_replica,
     );
 }

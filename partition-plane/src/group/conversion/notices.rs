@@ -88,9 +88,11 @@ impl Group {
     }
 
     fn on_chosen(&mut self, switch: SwitchId, cx: &mut Context) {
+        // A forced lead may have dropped an earlier marker at a higher op. The superblock's
+        // checkpoint cannot go back from there, so the peers must refill this replica.
+        let has_log = self.storage.superblock.checkpoint() <= switch.op;
         let conversion = self.join_conversion(cx);
         if conversion.outcome.is_none() {
-            let has_log = true;
             conversion.outcome = Some(ConversionRecord { switch, has_log });
             conversion.next_notice = 0;
         }
