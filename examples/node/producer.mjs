@@ -11,7 +11,7 @@ async function send(body) {
     const signal = AbortSignal.timeout(30_000);
     const answer = await fetch(url, { method: "POST", headers, body, signal })
       .then(async (it) => ({ status: it.status, text: await it.text() }))
-      .catch((error) => ({ status: 503, text: error.message }));
+      .catch((error) => ({ status: 503, text: error.cause?.message ?? error.message }));
     if (answer.status === 200) return;
     if (answer.status < 500) throw new Error(answer.text);
     console.error(`retrying: ${answer.text}`);

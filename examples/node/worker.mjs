@@ -13,7 +13,7 @@ async function post(action) {
       const answer = await fetch(`${group}/${action}`, { method: "POST", headers, signal });
       [status, body] = [answer.status, await answer.text()];
     } catch (error) {
-      console.error(`${action}: ${error.message}`);
+      console.error(`${action}: ${error.cause?.message ?? error.message}`);
     }
     if (status < 300 || status === 409) return body;
     if (status < 500) throw new Error(`${action}: ${status} ${body}`);

@@ -171,6 +171,7 @@ extern crate self as biplane_partition_plane;
 /// Limits, options and the metadata of a partition.
 mod config {
     pub(crate) mod cipher;
+    pub(crate) mod conversion;
     pub(crate) mod history;
     pub(crate) mod limits;
     pub(crate) mod log;

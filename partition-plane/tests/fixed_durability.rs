@@ -1,4 +1,4 @@
-//! A log keeps its durability policies, however a host tries to change them.
+//! A log keeps its durability policies, however a host tries to change them without a conversion.
 
 use biplane_partition_plane::DurabilityPolicy;
 

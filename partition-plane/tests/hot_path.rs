@@ -122,6 +122,7 @@ impl World {
             options,
             purge_generation: 0,
             deleted_up_to: 0,
+            converts: false,
         };
         for at in 0..usize::from(REPLICAS) {
             host::open(

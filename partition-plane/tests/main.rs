@@ -9,6 +9,7 @@ mod cold_reads;
 mod compression;
 mod conditional_writes;
 mod contract;
+mod conversion;
 mod crowd;
 mod damage;
 mod dormant;

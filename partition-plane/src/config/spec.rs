@@ -5,8 +5,8 @@ use biplane_journal::Identity;
 use biplane_vsr as vsr;
 use biplane_wire::{ClusterId, GroupId, ReplicaId, View};
 
+use super::conversion::ConversionRecord;
 use super::limits::{DurabilityPolicy, Limits, TopicOptions};
-use crate::format::conversion::ConversionRecord;
 
 /// The configuration from which a plane is built.
 #[derive(Debug, Clone)]

@@ -17,40 +17,16 @@
 
 use biplane_journal::DiskOp;
 use biplane_wire::marks::Mark;
-use biplane_wire::{Command, Message, Op, PrepareHeader, StateTransferTargetHeader, View};
+use biplane_wire::{
+    ClusterId, Command, GroupId, Message, Op, ReplicaId, StateTransferTargetHeader, View,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::paths::{self, Paths};
+use crate::config::conversion::{ConversionRecord, SwitchId};
 
 pub(crate) const FILE_NAME: &str = "durability";
 pub(crate) const FILE_BYTES: u64 = 32;
-
-/// Identifies a switch marker. The default stands for an unknown one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct SwitchId {
-    pub(crate) op: Op,
-    /// The low half of the prepare's identity.
-    identity: u64,
-}
-
-impl SwitchId {
-    pub(crate) fn of(header: &PrepareHeader) -> Self {
-        Self {
-            op: header.op(),
-            identity: header.frame.checksum().0 as u64,
-        }
-    }
-}
-
-/// The content of the file.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ConversionRecord {
-    /// The marker at which the partition was converted.
-    pub(crate) switch: SwitchId,
-    /// Whether the replica had that marker, and has begun its prepare log with it. Otherwise its
-    /// peers had to refill it.
-    pub(crate) has_log: bool,
-}
 
 impl ConversionRecord {
     /// Returns the operation that creates the file, atomically and durably.
@@ -103,12 +79,12 @@ pub(crate) struct Notice {
 }
 
 impl Notice {
-    pub(crate) fn encode(self, config: &biplane_vsr::Config) -> Message {
+    pub(crate) fn encode(self, cluster: ClusterId, from: ReplicaId, group: GroupId) -> Message {
         let mut header = StateTransferTargetHeader::new(Command::StateTransferTarget);
-        header.frame.set_cluster(config.cluster);
-        header.frame.set_replica(config.replica);
+        header.frame.set_cluster(cluster);
+        header.frame.set_replica(from);
         header.frame.set_view(self.view);
-        header.set_group(config.group);
+        header.set_group(group);
         header.set_commit_max(self.switch.op);
         let low = (self.kind as u128) << 64 | u128::from(self.switch.identity);
         header.set_nonce(Mark::Conversion.put(low));
@@ -161,13 +137,12 @@ mod tests {
 
     #[test]
     fn a_notice_keeps_its_layout() {
-        let (part, _) = crate::log::testing::partition(3);
         let notice = Notice {
             kind: NoticeKind::Synced,
             switch: SWITCH,
             view: View(4),
         };
-        let message = notice.encode(part.replica.config());
+        let message = notice.encode(ClusterId(1), ReplicaId(0), GroupId(5));
         let header = message.header::<StateTransferTargetHeader>();
         let nonce = header.nonce().to_be_bytes();
         assert_eq!(&nonce, b"convert\x02\xff\xff\xff\xff\xff\xff\xff\xfe");

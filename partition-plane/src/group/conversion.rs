@@ -44,8 +44,8 @@ use biplane_vsr::{ReplicaSet, mutated};
 use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, View};
 
 use super::Group;
+use crate::config::conversion::{ConversionRecord, SwitchId};
 use crate::config::spec::ConversionStage;
-use crate::format::conversion::{ConversionRecord, SwitchId};
 use crate::format::marker::Marker;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::node::context::Context;

@@ -8,9 +8,10 @@ use biplane_journal::{DirEntry, DiskError, DiskView};
 use biplane_vsr::mutated;
 
 use super::{Folder, Recovered, prepare_log, scan};
+use crate::config::conversion::{ConversionRecord, SwitchId};
 use crate::config::spec::{ConversionStage, GroupSpec};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
-use crate::format::conversion::{ConversionRecord, FILE_BYTES, FILE_NAME, SwitchId};
+use crate::format::conversion::{FILE_BYTES, FILE_NAME};
 use crate::format::paths::Paths;
 use crate::format::removal;
 

@@ -21,6 +21,7 @@ pub struct Spec {
     pub options: TopicOptions,
     pub purge_generation: u64,
     pub deleted_up_to: u64,
+    pub converts: bool,
 }
 
 impl Spec {
@@ -29,6 +30,7 @@ impl Spec {
         log.created_view = self.created_view;
         log.purge_generation = self.purge_generation;
         log.deleted_up_to = self.deleted_up_to;
+        log.converts = self.converts;
         log
     }
 }

@@ -40,6 +40,7 @@ pub fn spec(options: TopicOptions) -> Spec {
         options,
         purge_generation: 0,
         deleted_up_to: 0,
+        converts: false,
     }
 }
 

@@ -7,7 +7,7 @@ use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_wire::{Message, Op, View};
 
 use super::{Conversion, ConversionStep};
-use crate::format::conversion::ConversionRecord;
+use crate::config::conversion::ConversionRecord;
 use crate::format::marker::Marker;
 use crate::format::{paths, removal};
 use crate::group::Group;

@@ -6,7 +6,8 @@ use biplane_vsr::{PeerQuery, Quorums, ReplicaSet, mutated};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaId, RequestStateTransferHeader, View};
 
-use crate::format::conversion::{ConversionRecord, Notice, NoticeKind, SwitchId};
+use crate::config::conversion::{ConversionRecord, SwitchId};
+use crate::format::conversion::{Notice, NoticeKind};
 use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::problems::reasons::Divergence;
@@ -25,7 +26,9 @@ impl Group {
         let replica = &self.part.replica;
         let view = replica.view();
         let notice = Notice { kind, switch, view };
-        cx.send(&self.part.spec, to, notice.encode(replica.config()));
+        let config = replica.config();
+        let message = notice.encode(config.cluster, config.replica, config.group);
+        cx.send(&self.part.spec, to, message);
     }
 
     /// Tells the peers how far this replica has come at the switch marker, if that is due.

@@ -30,6 +30,31 @@ fn succeeds(mut command: Command) -> String {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
+fn a_backup_after_a_mistake_names_the_generation_before_it() {
+    for mistake in ["topic purge s t --yes", "topic delete s t --yes"] {
+        let site = Site::start(1);
+        site.run("topic create s t");
+        send_to_all(&site, "t", 1, 0..10);
+        site.run("consume s t --group g --count 6");
+        let folder = site.cluster.folder().join("backup");
+        let backup = format!("backup {}", folder.display());
+        site.run(&backup);
+        site.run(mistake);
+        site.run(&backup);
+
+        let generations = listed(&mut site.command(&backup));
+        let option = format!("--generation {}", generations.iter().min().unwrap());
+        let restore = format!("topic copy s t --from-backup {}", folder.display());
+        let refused = site.command(&restore).output().unwrap();
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(text(&refused).contains(&option), "{}", text(&refused));
+        site.run(&format!("{restore} {option}"));
+        assert_eq!(site.run("consume s t --group g").lines().count(), 4);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_topic_is_restored_from_a_backup_and_continued_from_its_cluster() {
     let (old, new, s3) = (Site::start(1), Site::start(1), MockS3::start());
     old.run("topic create s t --partitions 3 --retention 9d --durability persisted");

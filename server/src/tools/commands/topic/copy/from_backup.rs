@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use biplane_metadata_plane::state::streams::Topic;
+use biplane_metadata_plane::state::MetadataState;
+use biplane_metadata_plane::state::streams::{Stream, Topic};
 use biplane_partition_plane::cipher::{self, Cipher};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{ConsumerKey, gap};
@@ -67,24 +68,69 @@ fn keys_for(manifest: &Manifest, config: Option<&Path>) -> Result<Option<Box<dyn
     }
 }
 
+fn find<'a>(
+    state: &'a MetadataState,
+    resolver: Resolver<'_>,
+    [stream, topic]: [&str; 2],
+) -> Result<(&'a Stream, &'a Topic)> {
+    let streams = state.streams().by_id();
+    let names = streams.values().map(|it| (it.id, it.name.clone()));
+    let stream = &streams[&choose(resolver, Kind::Stream, stream, names)?];
+    let names = stream.topics().values().map(|it| (it.id, it.name.clone()));
+    let topic = &stream.topics()[&choose(resolver, Kind::Topic, topic, names)?];
+    Ok((stream, topic))
+}
+
+fn has_messages(manifest: &Manifest, found: &Result<(&Stream, &Topic)>) -> bool {
+    found.as_ref().is_ok_and(|(stream, topic)| {
+        let ids = topic.partitions.iter().map(|it| it.id);
+        ids.filter_map(|id| GroupId::partition(stream.id, topic.id, id))
+            .filter_map(|group| manifest.partitions.get(&group.0))
+            .any(|part| part.messages() > 0)
+    })
+}
+
+/// Refuses a topic of which the `latest` generation has no message, if one from before a deletion
+/// or purge has some. Whoever undoes that mistake wants the latter, and an empty copy would set the
+/// target's positions, which the right copy then leaves alone.
+fn refuse_if_removed(
+    archive: &Archive,
+    latest: &Manifest,
+    resolver: Resolver<'_>,
+    names: [&str; 2],
+) -> Result<()> {
+    let generations = archive.generations().flatten();
+    for earlier in generations.filter(|it| latest.is_before_removal(it)) {
+        let (manifest, metadata) = archive.read(Some(earlier)).map_err(Failure::of_source)?;
+        if has_messages(&manifest, &find(&metadata.state, resolver, names)) {
+            return Err(Failure::of_source(format!(
+                "the latest generation, {}, has no message of this topic. To copy it as it was \
+                 before its deletion or purge, add --generation {earlier}",
+                latest.generation()
+            )));
+        }
+    }
+    Ok(())
+}
+
 impl BackupSource {
     pub(super) fn open(
         place: &Path,
         generation: Option<&Generation>,
         config: Option<&Path>,
         resolver: Resolver<'_>,
-        [stream, topic]: [&str; 2],
+        names: [&str; 2],
     ) -> Result<Self> {
         let location = Location::parse(place).map_err(Failure::of_source)?;
         let archive =
             Archive::open(&location, Access::Read, STORE_TIMEOUT).map_err(Failure::of_source)?;
         let pin = archive.pin();
         let (manifest, metadata) = archive.read(generation).map_err(Failure::of_source)?;
-        let streams = metadata.state.streams().by_id();
-        let names = streams.values().map(|it| (it.id, it.name.clone()));
-        let stream = &streams[&choose(resolver, Kind::Stream, stream, names)?];
-        let names = stream.topics().values().map(|it| (it.id, it.name.clone()));
-        let topic = &stream.topics()[&choose(resolver, Kind::Topic, topic, names)?];
+        let found = find(&metadata.state, resolver, names);
+        if generation.is_none() && !has_messages(&manifest, &found) {
+            refuse_if_removed(&archive, &manifest, resolver, names)?;
+        }
+        let (stream, topic) = found?;
         Ok(Self {
             keys: keys_for(&manifest, config)?,
             archive,

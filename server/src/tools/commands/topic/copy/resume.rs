@@ -24,7 +24,8 @@ use super::page::{Fingerprint, Page};
 use super::source::{Amount, Bounds, Partition};
 use crate::tools::words;
 
-const START_OVER: &str = "Copy into a new topic, or purge the target to start over";
+const START_OVER: &str =
+    "Copy into a new topic. Purge the target to start over only if none of its messages is needed";
 /// The size of each page when the two sides are compared.
 const PAGE_BYTES: usize = 256 << 10;
 
