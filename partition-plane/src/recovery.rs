@@ -204,11 +204,11 @@ impl Folder<'_> {
             let discard = removal::discard_removal_marker(self.paths.dir());
             found.fixups.extend(discard);
         }
-        let has_missed_switch = self.recover_conversion(&entries, &mut found);
+        let is_unconverted = self.recover_conversion(&entries, &mut found);
         // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
-        found.is_amnesic = is_damaged && self.node.replica_count > 1 || has_missed_switch;
+        found.is_amnesic = is_damaged && self.node.replica_count > 1 || is_unconverted;
         let read = self.read_all(&mut found);
-        let causes = (is_damaged, has_missed_switch);
+        let causes = (is_damaged, is_unconverted || self.has_missed_switch());
         match read.and_then(|()| self.replace_superblock(causes, &mut found)) {
             Ok(()) => found,
             // The deliberate bug treats a folder that cannot be read as damaged.
@@ -255,10 +255,10 @@ impl Folder<'_> {
     /// The plane marks the replica as amnesic before it runs these fixups.
     fn replace_superblock(
         &self,
-        (is_damaged, has_missed_switch): (bool, bool),
+        (is_damaged, had_memory_log): (bool, bool),
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        if !is_damaged && !found.is_amnesic {
+        if !is_damaged && !found.is_amnesic && !self.has_missed_switch() {
             return Ok(());
         }
         let record = found.superblock.record.unwrap_or(SuperblockRecord {
@@ -266,10 +266,7 @@ impl Folder<'_> {
             ..SuperblockRecord::fresh(self.node.journal())
         });
         let record = without_data(record);
-        for name in SUPERBLOCKS
-            .iter()
-            .filter(|_| is_damaged || !has_missed_switch)
-        {
+        for name in SUPERBLOCKS.iter().filter(|_| is_damaged || !had_memory_log) {
             self.quarantine_copy(name, 0..RECORD_BYTES_MAX, found)?;
         }
         self.quarantine(
@@ -331,7 +328,7 @@ impl Folder<'_> {
             .len(&self.paths.file(INSTALL_BEGUN_FILE))?
             .is_some();
         self.read_purge_floor(found)?;
-        if self.has_prepare_log() && !found.is_amnesic {
+        if self.has_prepare_log() && !found.is_amnesic && !self.has_missed_switch() {
             self.read_log(found)?;
         }
         let is_in_memory = self.node.replica_count > 1 && !self.has_prepare_log();

@@ -24,7 +24,15 @@ impl SwitchId {
 pub(crate) struct ConversionRecord {
     /// The marker at which the partition was converted.
     pub(crate) switch: SwitchId,
-    /// Whether the replica had that marker, and has begun its prepare log with it. Otherwise its
-    /// peers had to refill it.
+    /// Whether the replica has begun its prepare log. One that has missed the marker does so when
+    /// it next opens.
     pub(crate) has_log: bool,
+}
+
+impl ConversionRecord {
+    /// Whether the replica has missed the marker, and has not run since. So it has acknowledged
+    /// nothing above the marker.
+    pub(crate) fn is_late(self) -> bool {
+        !self.has_log && self.switch != SwitchId::default()
+    }
 }

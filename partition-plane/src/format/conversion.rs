@@ -74,7 +74,7 @@ pub(crate) enum NoticeKind {
 pub(crate) struct Notice {
     pub(crate) kind: NoticeKind,
     pub(crate) switch: SwitchId,
-    /// The sender's view.
+    /// The sender's view, or its log view if it is converted.
     pub(crate) view: View,
 }
 

@@ -17,8 +17,9 @@
 //!    current term, every later view then contains it.
 //! 4. A replica that knows this creates a prepare log with the marker, and then the file
 //!    `durability`. It continues in the same view, with the same deduplication table.
-//! 5. A replica that has missed the marker cannot get the later ops. It writes only that file, and
-//!    opens again as an amnesic replica, which its peers refill.
+//! 5. A replica that has missed the marker cannot get the later ops. It writes that file, opens
+//!    again with an empty log, and pulls the primary's state. It votes meanwhile, since it has
+//!    acknowledged nothing above the marker.
 //!
 //! A single node needs no marker. It parks writes, syncs, and writes the file.
 //!
@@ -61,7 +62,7 @@ pub(crate) enum ConversionStep {
     Continue,
     /// Release what is parked.
     Ended,
-    /// Release what is parked, and wait before the next attempt.
+    /// Release what is parked, and wait before the next conversion begins.
     Postponed,
     /// Close the group, and open it again from its folder.
     Reopen,
@@ -78,6 +79,8 @@ pub(super) struct Conversion {
     synced: (View, ReplicaSet),
     /// The tick since which they are a quorum.
     quorum_since: Option<u64>,
+    /// Whether the quorum has stopped waiting for a connected peer.
+    has_left_peer_behind: bool,
     /// The tick at which the peers get the next notice.
     next_notice: u64,
     /// What the file `durability` will say. The outcome is certain once this is set.

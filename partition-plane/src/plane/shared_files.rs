@@ -269,7 +269,7 @@ fn skip_lost_offsets(
 /// Adds to `recovered` the views from the shared file that are newer than the folder's superblock.
 fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
     let row = cx.files.views.row(spec.group, spec.created_revision);
-    let has_lost_log = recovered.has_lost_log();
+    let has_lost_log = recovered.has_lost_log() || recovered.has_given_up_memory_log();
     let (Some(mut row), Some(record)) = (row, &mut recovered.superblock.record) else {
         return;
     };

@@ -6,9 +6,10 @@
 
 use biplane_journal::{DirEntry, DiskError, DiskView};
 use biplane_vsr::mutated;
+use biplane_wire::View;
 
 use super::{Folder, Recovered, prepare_log, scan};
-use crate::config::conversion::{ConversionRecord, SwitchId};
+use crate::config::conversion::ConversionRecord;
 use crate::config::spec::{ConversionStage, GroupSpec};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::conversion::{FILE_BYTES, FILE_NAME};
@@ -61,9 +62,27 @@ impl FoundConversion {
     }
 }
 
+impl Recovered {
+    /// Whether the replica has missed a conversion, and has had no op since. The shared file of
+    /// views may then still describe the log that it had in memory.
+    pub(crate) fn has_given_up_memory_log(&self) -> bool {
+        self.conversion != FoundConversion::None
+            && self.is_install_unfinished
+            && self
+                .superblock
+                .record
+                .is_some_and(|it| it.log_view == View(0))
+            && self.log.entries().is_empty()
+    }
+}
+
 impl Folder<'_> {
+    pub(super) fn has_missed_switch(&self) -> bool {
+        self.spec.converted.is_some_and(ConversionRecord::is_late)
+    }
+
     /// Plans the removal of what a converted folder still has from before. Returns whether the
-    /// replica has missed the switch marker, so that its peers must refill it.
+    /// folder may be an old one from before the conversion, so that its peers must refill it.
     pub(super) fn recover_conversion(&self, entries: &[DirEntry], found: &mut Recovered) -> bool {
         let Some(record) = self.spec.converted.filter(|_| self.has_prepare_log()) else {
             return false;
@@ -78,8 +97,13 @@ impl Folder<'_> {
             let discard = removal::discard(self.paths.checkpoints());
             found.last_fixups.extend([discard, self.paths.sync_dir()]);
         }
-        let lacks_log =
-            record.switch != SwitchId::default() && !has(&prepare_log::directory(self.spec));
-        !record.has_log && (has(CHECKPOINTS_FILE) || lacks_log)
+        if record.is_late() {
+            // From now on a missing prepare log is a lost one.
+            let has_log = true;
+            let record = ConversionRecord { has_log, ..record };
+            let write = record.write(&self.paths, self.spec.created_revision);
+            found.last_fixups.push(write);
+        }
+        record == ConversionRecord::default() && has(CHECKPOINTS_FILE)
     }
 }

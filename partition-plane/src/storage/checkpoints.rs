@@ -90,6 +90,11 @@ impl Checkpoints {
         while_busy(self.unwritten.is_some() || self.state.as_deref().is_some_and(is_behind))
     }
 
+    /// Returns the view of the checkpoint's position, or 0 without one.
+    pub(crate) fn view(&self) -> View {
+        self.state.as_ref().map_or(View(0), |state| state.view)
+    }
+
     /// Returns the op of the checkpoint, or the applied op if there is no checkpoint.
     pub(super) fn written_op(&self, part: &Partition) -> Op {
         let state = self.state.as_ref();

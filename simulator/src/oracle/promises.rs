@@ -373,7 +373,12 @@ impl Promises {
             judged = judged.and_then(|()| self.log_view(look, key.group));
             // Only what is durable binds the node after a restart.
             let durable = self.reader.views(look.node, look.disk, &facts.superblock);
-            self.views.insert(place, (durable.view, durable.log_view));
+            // A replica that has missed a conversion, and has had no op since, claims no log view.
+            let is_empty = replica.is_partial()
+                && replica.commit_min() == Op::ZERO
+                && (replica.log().first()).is_none_or(|op| !replica.log().is_durable(op));
+            let log_view = if is_empty { View(0) } else { durable.log_view };
+            self.views.insert(place, (durable.view, log_view));
             // The reader sees through damage, and the node cannot. It restarts amnesic instead.
             if has_damaged_superblock(look.disk, &facts.superblock) {
                 self.views.remove(&place);

@@ -181,6 +181,10 @@ fn a_lost_disk_a_full_disk_or_a_purge_comes_at_every_step() {
     cause_other_faults(1);
 }
 
+fn late_node(stage: &Stage, primary: u8) -> u8 {
+    (primary + 1 + stage.seed as u8 % 2) % 3
+}
+
 /// One backup is cut off before the marker, and the others convert and go on. Returns the primary.
 fn convert_without_one(stage: &mut Stage) -> u8 {
     stage.begin_conversion();
@@ -190,7 +194,7 @@ fn convert_without_one(stage: &mut Stage) -> u8 {
     stage
         .play
         .run_while_not(WAIT_TIMEOUT, |it| head(it) > before);
-    stage.play.isolate((primary + 1 + stage.seed as u8 % 2) % 3);
+    stage.play.isolate(late_node(stage, primary));
     stage.await_switch(primary);
     stage.write(3);
     stage.expect(
@@ -209,6 +213,22 @@ fn all_lose_power_beside_a_late_replica(stage: &mut Stage) {
     stage.expect_durable();
 }
 
+/// The late replica finds a working primary, whose log begins at the marker.
+fn a_late_replica_needs_a_transfer(stage: &mut Stage) {
+    let primary = convert_without_one(stage);
+    let late = late_node(stage, primary);
+    stage.play.crash(late, POWER_CUT);
+    stage.play.heal_network();
+    for node in (0..3).filter(|node| *node != late) {
+        stage.play.crash(node, POWER_CUT);
+        stage.play.start(node);
+    }
+    stage.logins.clear();
+    stage.write(3);
+    stage.start_all();
+    stage.expect_durable();
+}
+
 /// The late replica joins a view that begins above the marker, and can repair its way to it.
 fn a_late_replica_joins_a_later_view(stage: &mut Stage) {
     let primary = convert_without_one(stage);
@@ -217,6 +237,46 @@ fn a_late_replica_joins_a_later_view(stage: &mut Stage) {
     stage.play.run(8_000);
     stage.start_all();
     stage.expect_durable();
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_late_replica_makes_a_majority_with_one_converted_peer() {
+    for (is_restarted, is_disk_lost) in [(false, false), (true, false), (true, true)] {
+        perform_seeds(&[1, 2, 3, 4], 3, &[], |stage| {
+            let primary = convert_without_one(stage);
+            if is_restarted {
+                let late = late_node(stage, primary);
+                stage.play.crash(late, POWER_CUT);
+                stage.play.start(late);
+            }
+            stage.play.crash(primary, POWER_CUT);
+            stage.play.heal_network();
+            stage.logins.clear();
+            if is_disk_lost {
+                _ = stage.play.wipe(primary);
+                stage.start_all();
+            }
+            stage.write(3);
+            stage.start_all();
+            stage.expect_durable();
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn all_crash_while_a_late_replica_converts() {
+    for step in (0..STEPS).step_by(2) {
+        perform_seeds(&[step + 1], 3, &[], |stage| {
+            let primary = convert_without_one(stage);
+            let late = late_node(stage, primary);
+            stage.play.heal_network();
+            stage.run_steps(late, step);
+            stage.cut_power();
+            stage.expect_durable();
+        });
+    }
 }
 
 /// All are killed with the marker in their checkpoints, before they know that it is chosen.
@@ -316,7 +376,7 @@ fn a_converted_replica_offers_nothing_to_a_log_in_memory() {
         Bug::ConvertedOffersToMemory,
         "O37",
         &[],
-        all_lose_power_beside_a_late_replica,
+        a_late_replica_needs_a_transfer,
     );
 }
 

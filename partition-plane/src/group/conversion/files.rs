@@ -119,6 +119,11 @@ impl Group {
             let log = prepare_log::path(paths, spec);
             steps.push(paths::replace(log, prepare_log::file_with(switch)));
         }
+        if record.is_late() {
+            // As after an interrupted install, the replica votes, and pulls the primary's state.
+            let path = paths.file(paths::INSTALL_BEGUN_FILE);
+            steps.push(paths::replace(path, Vec::new()));
+        }
         steps.push(record.write(paths, spec.created_revision));
         steps
     }
@@ -149,6 +154,10 @@ impl Group {
         part.spec.set_converted(record);
         tracing::debug!(group = %part.id(), "converted to persisted");
         self.apply_node_conditions(cx);
-        ConversionStep::Ended
+        // A peer that hangs counts as connected for a while, and would miss more markers.
+        match self.join_conversion(cx).has_left_peer_behind {
+            true => ConversionStep::Postponed,
+            false => ConversionStep::Ended,
+        }
     }
 }

@@ -13,8 +13,8 @@ use crate::node::context::Context;
 use crate::node::problems::reasons::Divergence;
 
 const REPEAT_TICKS: u64 = ticks_from_millis(100);
-/// How long a quorum waits for the other connected replicas. One that misses the marker may have to
-/// be refilled.
+/// How long a quorum waits for the other connected replicas. One that misses the marker needs a
+/// state transfer.
 const GRACE_TICKS: u64 = ticks_from_millis(300);
 
 fn quorum(cx: &Context) -> u8 {
@@ -24,7 +24,10 @@ fn quorum(cx: &Context) -> u8 {
 impl Group {
     fn send_notice(&self, to: ReplicaId, kind: NoticeKind, switch: SwitchId, cx: &mut Context) {
         let replica = &self.part.replica;
-        let view = replica.view();
+        let view = match kind {
+            NoticeKind::Converted => replica.status().log_view,
+            _ => replica.view(),
+        };
         let notice = Notice { kind, switch, view };
         let config = replica.config();
         let message = notice.encode(config.cluster, config.replica, config.group);
@@ -85,18 +88,28 @@ impl Group {
         let now = cx.now;
         let since = *self.join_conversion(cx).quorum_since.get_or_insert(now);
         let awaited = cx.identity.peers().minus(cx.peers.disconnected());
-        if awaited.minus(synced).is_empty() || now - since >= GRACE_TICKS || is_early {
+        let is_complete = awaited.minus(synced).is_empty();
+        if is_complete || now - since >= GRACE_TICKS || is_early {
+            self.join_conversion(cx).has_left_peer_behind = !is_complete;
             self.on_chosen(switch, cx);
         }
     }
 
     fn on_chosen(&mut self, switch: SwitchId, cx: &mut Context) {
-        // A forced lead may have dropped an earlier marker at a higher op. The superblock's
-        // checkpoint cannot go back from there, so the peers must refill this replica.
-        let has_log = self.storage.superblock.checkpoint() <= switch.op;
+        let has_log = true;
+        self.set_outcome(ConversionRecord { switch, has_log }, cx);
+    }
+
+    fn set_outcome(&mut self, mut record: ConversionRecord, cx: &mut Context) {
+        // An interrupted conversion may have stored a checkpoint in the superblock, which cannot go
+        // back. If the new log does not begin there or later, the peers must refill this replica.
+        let first = Some(record.switch.op).filter(|_| record.has_log);
+        if self.storage.superblock.checkpoint() > first.unwrap_or_default() {
+            record = ConversionRecord::default();
+        }
         let conversion = self.join_conversion(cx);
         if conversion.outcome.is_none() {
-            conversion.outcome = Some(ConversionRecord { switch, has_log });
+            conversion.outcome = Some(record);
             conversion.next_notice = 0;
         }
     }
@@ -126,7 +139,7 @@ impl Group {
         match kind {
             Synced if is_applied => self.on_synced(from, view, cx),
             Chosen | Converted if is_applied => self.on_chosen(switch, cx),
-            Converted if is_undecided => self.on_missed_switch(from, switch, cx),
+            Converted if is_undecided => self.on_missed_switch((from, view), switch, cx),
             // A log in memory never passes a chosen marker, so the sender's view lacks this one.
             Discarded if is_applied && is_undecided && view >= own_view => {
                 self.on_divergence(Some(Divergence::OtherLog { view, applied }), cx);
@@ -138,15 +151,25 @@ impl Group {
         }
     }
 
-    /// Gives up the log in memory, if the group works without this replica. One converted peer does
-    /// not show that: it may have survived a forced lead of the others.
-    fn on_missed_switch(&mut self, from: ReplicaId, switch: SwitchId, cx: &mut Context) {
+    /// Gives up the log in memory, unless the converted peer may only have survived a forced lead of
+    /// the others. This replica then lacks the marker, and has another primary, or ops of a view
+    /// after the peer's log view.
+    fn on_missed_switch(
+        &mut self,
+        (from, log_view): (ReplicaId, View),
+        switch: SwitchId,
+        cx: &mut Context,
+    ) {
         self.converted_peers.insert(from);
         let replica = &self.part.replica;
-        let is_from_primary = replica.is_normal() && replica.primary() == from;
-        if is_from_primary || self.converted_peers.len() >= quorum(cx) {
+        let is_current = match replica.is_normal() {
+            true => replica.primary() == from,
+            false => self.storage.checkpoints.view() <= log_view,
+        };
+        let is_in_own_log = self.awaited_switch() == Some(switch);
+        if is_current || is_in_own_log || self.converted_peers.len() >= quorum(cx) {
             let has_log = false;
-            self.join_conversion(cx).outcome = Some(ConversionRecord { switch, has_log });
+            self.set_outcome(ConversionRecord { switch, has_log }, cx);
         }
     }
 
