@@ -103,7 +103,7 @@ impl Group {
     fn set_outcome(&mut self, mut record: ConversionRecord, cx: &mut Context) {
         // An interrupted conversion may have stored a checkpoint in the superblock, which cannot go
         // back. If the new log does not begin there or later, the peers must refill this replica.
-        let first = Some(record.switch.op).filter(|_| record.has_log);
+        let first = record.has_log.then_some(record.switch.op);
         if self.storage.superblock.checkpoint() > first.unwrap_or_default() {
             record = ConversionRecord::default();
         }
@@ -151,8 +151,8 @@ impl Group {
         }
     }
 
-    /// Gives up the log in memory, unless the converted peer may only have survived a forced lead of
-    /// the others. This replica then lacks the marker, and has another primary, or ops of a view
+    /// Gives up the log in memory, unless the converted peer may only have survived a forced lead
+    /// of the others. This replica then lacks the marker, and has another primary, or ops of a view
     /// after the peer's log view.
     fn on_missed_switch(
         &mut self,
