@@ -24,15 +24,29 @@ impl SwitchId {
 pub(crate) struct ConversionRecord {
     /// The marker at which the partition was converted.
     pub(crate) switch: SwitchId,
-    /// Whether the replica has begun its prepare log. One that has missed the marker does so when
-    /// it next opens.
-    pub(crate) has_log: bool,
+    pub(crate) log: LogState,
+}
+
+/// What has become of the replica's log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LogState {
+    /// The folder's other files decide. If they are from before the conversion, the replica is
+    /// amnesic.
+    #[default]
+    Unknown = 0,
+    /// The replica has begun its prepare log.
+    Begun = 1,
+    /// The replica has missed the marker, and has not run since. So it has acknowledged nothing
+    /// above the marker.
+    Missed = 2,
 }
 
 impl ConversionRecord {
-    /// Whether the replica has missed the marker, and has not run since. So it has acknowledged
-    /// nothing above the marker.
+    pub(crate) fn has_log(self) -> bool {
+        self.log == LogState::Begun
+    }
+
     pub(crate) fn is_late(self) -> bool {
-        !self.has_log && self.switch != SwitchId::default()
+        self.log == LogState::Missed
     }
 }

@@ -5,7 +5,7 @@
 //! topic's options say. Its checksum is seeded with the partition's revision.
 //!
 //! ```text
-//!   op of the switch marker, or 0, 8 | its identity 8 | has a log 8 | XXH3 8
+//!   op of the switch marker, or 0, 8 | its identity 8 | `LogState` 8 | XXH3 8
 //! ```
 //!
 //! A *notice* is a `StateTransferTarget` that refuses a transfer which nobody has requested. The
@@ -23,7 +23,7 @@ use biplane_wire::{
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::paths::{self, Paths};
-use crate::config::conversion::{ConversionRecord, SwitchId};
+use crate::config::conversion::{ConversionRecord, LogState, SwitchId};
 
 pub(crate) const FILE_NAME: &str = "durability";
 pub(crate) const FILE_BYTES: u64 = 32;
@@ -35,20 +35,23 @@ impl ConversionRecord {
     }
 
     fn encode(self, revision: u64) -> Vec<u8> {
-        let words = [self.switch.op.0, self.switch.identity, self.has_log.into()];
+        let words = [self.switch.op.0, self.switch.identity, self.log as u64];
         let mut bytes = words.map(u64::to_le_bytes).concat();
         bytes.extend(xxh3_64_with_seed(&bytes, revision).to_le_bytes());
         bytes
     }
 
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
+        use LogState::{Begun, Missed, Unknown};
         let word = |index: usize| Some(u64::from_le_bytes(*bytes.get(index * 8..)?.first_chunk()?));
         let record = Self {
             switch: SwitchId {
                 op: Op(word(0)?),
                 identity: word(1)?,
             },
-            has_log: word(2)? != 0,
+            log: [Unknown, Begun, Missed]
+                .into_iter()
+                .find(|it| Some(*it as u64) == word(2))?,
         };
         (word(3)? == xxh3_64_with_seed(&bytes[..24], revision)).then_some(record)
     }
@@ -121,7 +124,7 @@ mod tests {
     fn a_record_is_valid_only_whole_and_for_its_revision() {
         let record = ConversionRecord {
             switch: SWITCH,
-            has_log: true,
+            log: LogState::Missed,
         };
         let bytes = record.encode(7);
         assert_eq!(bytes.len() as u64, FILE_BYTES);

@@ -45,7 +45,7 @@ use biplane_vsr::{ReplicaSet, mutated};
 use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, View};
 
 use super::Group;
-use crate::config::conversion::{ConversionRecord, SwitchId};
+use crate::config::conversion::{ConversionRecord, LogState, SwitchId};
 use crate::config::spec::ConversionStage;
 use crate::format::marker::Marker;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
@@ -303,8 +303,10 @@ impl Group {
             return ConversionStep::Ended;
         }
         if self.part.spec.conversion == ConversionStage::Finished {
-            // Every node had converted the partition, so this replica has lost its folder since.
-            self.join_conversion(cx).outcome = Some(ConversionRecord::default());
+            // Every node had converted the partition, so this folder is new or an old copy. The node
+            // makes such a replica amnesic where that is needed, as for any other partition.
+            let (switch, log) = (SwitchId::default(), LogState::Missed);
+            self.set_outcome(ConversionRecord { switch, log }, cx);
             return ConversionStep::Continue;
         }
         let replica = &self.part.replica;

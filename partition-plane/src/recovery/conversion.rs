@@ -9,7 +9,7 @@ use biplane_vsr::mutated;
 use biplane_wire::View;
 
 use super::{Folder, Recovered, prepare_log, scan};
-use crate::config::conversion::ConversionRecord;
+use crate::config::conversion::{ConversionRecord, LogState};
 use crate::config::spec::{ConversionStage, GroupSpec};
 use crate::format::checkpoint::{CHECKPOINTS_FILE, Checkpoint};
 use crate::format::conversion::{FILE_BYTES, FILE_NAME};
@@ -99,11 +99,11 @@ impl Folder<'_> {
         }
         if record.is_late() {
             // From now on a missing prepare log is a lost one.
-            let has_log = true;
-            let record = ConversionRecord { has_log, ..record };
+            let log = LogState::Begun;
+            let record = ConversionRecord { log, ..record };
             let write = record.write(&self.paths, self.spec.created_revision);
             found.last_fixups.push(write);
         }
-        record == ConversionRecord::default() && has(CHECKPOINTS_FILE)
+        record.log == LogState::Unknown && has(CHECKPOINTS_FILE)
     }
 }

@@ -234,7 +234,10 @@ impl World {
     /// A conversion needs all nodes.
     fn unfinished_conversion(&self) -> Option<String> {
         let nodes = self.nodes.iter().filter(|_| !self.core.contains(&false));
-        nodes.map(Node::look).find_map(conversion::unfinished)
+        let unfinished = nodes.map(Node::look).find_map(conversion::unfinished)?;
+        let machines = self.nodes.iter().filter_map(|node| node.machine.as_deref());
+        let readiness = Vec::from_iter(machines.map(|it| (it.is_ready(), it.unready())));
+        Some(format!("{unfinished}; the nodes are ready: {readiness:?}"))
     }
 
     /// A member is live while a client goes by its id and has a connection to the core.

@@ -76,7 +76,7 @@ impl Group {
             };
         }
         // Only a forced lead or an old copy takes a chosen marker out of the log.
-        if record.has_log && switch.is_none() {
+        if record.has_log() && switch.is_none() {
             return ConversionStep::Ended;
         }
         if !self.storage.superblock.has_files() {
@@ -84,7 +84,7 @@ impl Group {
             return ConversionStep::Continue;
         }
         self.step_transfer(PullCommand::Cancel, cx);
-        let switch = switch.filter(|_| record.has_log);
+        let switch = switch.filter(|_| record.has_log());
         if self.sync_for_conversion(None, cx)
             && (switch.is_none() || self.record_checkpoint(record.switch.op, cx))
         {
@@ -138,7 +138,7 @@ impl Group {
     ) -> ConversionStep {
         let (part, storage) = (&mut self.part, &mut self.storage);
         if cx.has_peers() {
-            let switch = switch.filter(|_| record.has_log && !self.transfer.is_active());
+            let switch = switch.filter(|_| record.has_log() && !self.transfer.is_active());
             let Some(switch) = switch.filter(|it| part.replica.make_log_durable(it)) else {
                 return ConversionStep::Reopen;
             };

@@ -6,7 +6,7 @@ use biplane_vsr::{PeerQuery, Quorums, ReplicaSet, mutated};
 use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaId, RequestStateTransferHeader, View};
 
-use crate::config::conversion::{ConversionRecord, SwitchId};
+use crate::config::conversion::{ConversionRecord, LogState, SwitchId};
 use crate::format::conversion::{Notice, NoticeKind};
 use crate::group::Group;
 use crate::node::context::Context;
@@ -43,7 +43,7 @@ impl Group {
             return;
         }
         let kind = match conversion.outcome {
-            Some(record) if record.has_log => NoticeKind::Chosen,
+            Some(record) if record.has_log() => NoticeKind::Chosen,
             Some(_) => return,
             None if self.has_synced_switch(cx) => NoticeKind::Synced,
             None => NoticeKind::Waiting,
@@ -96,14 +96,14 @@ impl Group {
     }
 
     fn on_chosen(&mut self, switch: SwitchId, cx: &mut Context) {
-        let has_log = true;
-        self.set_outcome(ConversionRecord { switch, has_log }, cx);
+        let log = LogState::Begun;
+        self.set_outcome(ConversionRecord { switch, log }, cx);
     }
 
-    fn set_outcome(&mut self, mut record: ConversionRecord, cx: &mut Context) {
+    pub(super) fn set_outcome(&mut self, mut record: ConversionRecord, cx: &mut Context) {
         // An interrupted conversion may have stored a checkpoint in the superblock, which cannot go
         // back. If the new log does not begin there or later, the peers must refill this replica.
-        let first = record.has_log.then_some(record.switch.op);
+        let first = record.has_log().then_some(record.switch.op);
         if self.storage.superblock.checkpoint() > first.unwrap_or_default() {
             record = ConversionRecord::default();
         }
@@ -168,8 +168,8 @@ impl Group {
         };
         let is_in_own_log = self.awaited_switch() == Some(switch);
         if is_current || is_in_own_log || self.converted_peers.len() >= quorum(cx) {
-            let has_log = false;
-            self.set_outcome(ConversionRecord { switch, has_log }, cx);
+            let log = LogState::Missed;
+            self.set_outcome(ConversionRecord { switch, log }, cx);
         }
     }
 
