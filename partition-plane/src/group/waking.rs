@@ -302,6 +302,7 @@ impl Group {
         let is_node_short = cx.resident_total > cx.limits.resident_bytes_max
             || cx.disk.is_full
             || cx.disk.has_only_reserve
+            || !cx.deferrals.has_space()
             || cx.disk.must_shrink_logs();
         let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
         if !stays_idle {

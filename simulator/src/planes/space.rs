@@ -35,9 +35,9 @@ impl PlanesNode {
     /// With a tight budget the free space is tight too. A node that compresses also runs out of it
     /// now and then, for too short a time to count as full.
     pub(super) fn disk_room(&self) -> u64 {
-        // A conversion waits for the space of a prepare log, which the operator frees at times.
-        let is_freed = self.variation.has_conversions && self.core.tick() % 1_000 >= 500;
-        let budget = self.variation.budget.filter(|_| !is_freed);
+        // A conversion would wait for the space of a whole prepare log.
+        let has_conversions = self.variation.has_conversions;
+        let budget = self.variation.budget.filter(|_| !has_conversions);
         let room = budget.map_or(u64::MAX, |it| it as u64 / 2);
         let has_run_out = self.variation.has_compression && self.core.tick() % 310 >= 300;
         if self.counts_as_full() || has_run_out {
