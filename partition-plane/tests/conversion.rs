@@ -12,6 +12,12 @@ fn update_all(world: &mut World) {
     }
 }
 
+fn allow(world: &mut World, may_convert: bool) {
+    for node in &mut world.nodes {
+        node.conditions.may_convert = may_convert;
+    }
+}
+
 fn converted(world: &World) -> usize {
     let planes = world.nodes.iter().filter_map(|it| it.plane.as_ref());
     planes.filter(|it| it.is_persisted(group())).count()
@@ -21,13 +27,12 @@ fn converted(world: &World) -> usize {
 fn a_converted_log_survives_a_power_cut_before_and_after_its_policy_has_changed() {
     for nodes in [1, 3] {
         let mut world = filled(nodes, Replicated, 3);
+        allow(&mut world, false);
         world.spec.converts = true;
         update_all(&mut world);
         world.tick(20);
         assert_eq!(converted(&world), 0, "the host has not allowed it yet");
-        for node in &mut world.nodes {
-            node.conditions.may_convert = true;
-        }
+        allow(&mut world, true);
         assert!(world.run_until(500, |it| converted(it) == nodes));
         for (policy, sent) in [(Replicated, 3..5), (Persisted, 5..7)] {
             world.spec.options.durability = policy;
