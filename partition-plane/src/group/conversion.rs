@@ -303,8 +303,8 @@ impl Group {
             return ConversionStep::Ended;
         }
         if self.part.spec.conversion == ConversionStage::Finished {
-            // Every node had converted the partition, so this folder is new or an old copy. The node
-            // makes such a replica amnesic where that is needed, as for any other partition.
+            // Every node had converted the partition, so this folder is new or an old copy. The
+            // node makes such a replica amnesic where that is needed, as for any other partition.
             let (switch, log) = (SwitchId::default(), LogState::Missed);
             self.set_outcome(ConversionRecord { switch, log }, cx);
             return ConversionStep::Continue;
