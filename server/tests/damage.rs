@@ -20,8 +20,8 @@ use std::time::Duration;
 use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, Operation};
 
-use crate::support::dev_cluster::unwrapped;
 use crate::support::raw_client::{RawClient, RawError, send_body};
+use crate::support::unwrapped;
 use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER, server, wait_until};
 

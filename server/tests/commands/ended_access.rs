@@ -10,9 +10,10 @@ use super::incident::restart_in_turn;
 use super::revocation::{LOGIN, REFRESH, status};
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::{text, unwrapped};
+use crate::support::dev_cluster::text;
 use crate::support::raw_client::v12::DetachedSession;
 use crate::support::raw_client::{RawClient, RawError};
+use crate::support::unwrapped;
 use crate::support::{Credential, wait_until};
 
 /// Nodes with a short metadata log, at which no session times out during a test.

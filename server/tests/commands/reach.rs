@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::site::{Site, assert_fails, feed, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::{text, unwrapped};
+use crate::support::dev_cluster::text;
+use crate::support::unwrapped;
 use crate::support::wait_until;
 
 /// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,

@@ -2,7 +2,8 @@
 
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::dev_cluster::{text, unwrapped};
+use crate::support::dev_cluster::text;
+use crate::support::unwrapped;
 use crate::support::wait_until;
 
 #[test]

@@ -93,3 +93,10 @@ pub(crate) fn wait_until<T>(
         thread::sleep(Duration::from_millis(50));
     }
 }
+
+/// The output of `biplane status` with each indented line joined to the one before it, so that a
+/// test finds a phrase wherever the lines break.
+pub(crate) fn unwrapped(status: &str) -> String {
+    let parts = status.split("\n ").map(|part| part.trim_start_matches(' '));
+    Vec::from_iter(parts).join(" ")
+}

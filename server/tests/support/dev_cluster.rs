@@ -71,13 +71,6 @@ pub(crate) fn text(output: &Output) -> String {
     )
 }
 
-/// The output of `biplane status` with each indented line joined to the one before it, so that a
-/// test finds a phrase wherever the lines break.
-pub(crate) fn unwrapped(status: &str) -> String {
-    let parts = status.split("\n ").map(|part| part.trim_start_matches(' '));
-    Vec::from_iter(parts).join(" ")
-}
-
 impl DevCluster {
     pub(crate) fn start(nodes: u8, base_port: u16, data: &Path) -> Self {
         Self::spawn(command(nodes, base_port, data), data)

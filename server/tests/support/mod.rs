@@ -35,7 +35,7 @@ pub(crate) mod web;
 pub(crate) mod web_cluster;
 pub(crate) mod web_tls;
 
-pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
+pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, unwrapped, wait_until};
 pub(crate) use random::Random;
 
 /// The seed of `test`: `BIPLANE_TEST_SEED`, else a fixed one. Prints how to run it again.

@@ -16,4 +16,4 @@ pub(crate) mod server;
 pub(crate) mod tally;
 pub(crate) mod web;
 
-pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, wait_until};
+pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, unwrapped, wait_until};

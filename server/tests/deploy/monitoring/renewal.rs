@@ -9,8 +9,9 @@ use rustix::process::Signal;
 
 use super::site::ensure;
 use crate::support::deployment::{Deployment, Setup, success};
-use crate::support::dev_cluster::{text, unwrapped};
+use crate::support::dev_cluster::text;
 use crate::support::raw_quic::RawQuic;
+use crate::support::unwrapped;
 use crate::support::web::WebAnswer;
 use crate::support::web_tls::{Authority, Certificate};
 use crate::support::{PASSWORD, USER, server};

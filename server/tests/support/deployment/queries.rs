@@ -7,8 +7,8 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{Deployment, PROBE_PAUSE};
-use crate::support::dev_cluster::unwrapped;
 use crate::support::raw_client::{RawClient, RawError};
+use crate::support::unwrapped;
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{Credential, PASSWORD, USER};
 
