@@ -56,7 +56,8 @@ pub trait Plane {
     ///
     /// # Errors
     ///
-    /// The reason for dropping the prepare, for a log message.
+    /// The reason for dropping the prepare. The replica logs it at debug level, because only the
+    /// plane knows whether a refusal is unusual.
     fn accept(&mut self, prepare: &Message, source: Source) -> Result<(), &'static str>;
 
     /// Reports that every entry from `from` on was removed from the log. `removed` has their

@@ -233,6 +233,10 @@ impl Plane for StateMachine {
         // commit. A prepare that the cluster has already agreed on is accepted unchecked, because
         // the log would otherwise have a hole for ever.
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
+            tracing::warn!(
+                op = header.op().0,
+                "refusing a metadata prepare that does not decode"
+            );
             return Err("the body does not decode");
         }
         self.partition_numbers

@@ -244,12 +244,17 @@ impl Group {
             && !self.part.faults.is_damaged()
     }
 
+    /// Whether a deferral goes on although it may not. A later step of the same call can cause that.
+    pub(super) fn must_release_deferred(&self, cx: &Context) -> bool {
+        self.storage.deferred.is_waiting() && !self.may_defer(cx)
+    }
+
     /// Starts to flush the deferred ops if they cannot wait any longer.
     pub(super) fn advance_deferred(&mut self, cx: &mut Context) {
         if self.storage.deferred.is_empty() {
             return;
         }
-        if !self.may_defer(cx) {
+        if self.must_release_deferred(cx) {
             self.storage.deferred.release();
         }
         self.storage.advance_deferral(&self.part, cx);

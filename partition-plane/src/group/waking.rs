@@ -149,6 +149,7 @@ impl Group {
         // admission, need every tick.
         wake.min(while_busy(clients.pending_replies.awaits_backlog()))
             .min(while_busy(!write_queues.is_empty()))
+            .min(while_busy(self.must_release_deferred(cx)))
             .min(repair.wake(part, self.is_dormant(), now))
             .min(polls.wake())
             .min(purge.wake())

@@ -32,6 +32,9 @@ use crate::log::resident::{MessageSource, Resident};
 use crate::log::stamp_times::StampTimes;
 use crate::log::unapplied::Unapplied;
 
+/// A usual reason for a refusal while a replica catches up. Repair acts on one that lasts.
+const OFFSET_MISMATCH: &str = "the batch's base offset is not the next local offset";
+
 /// The offsets of one partition's log, and its applied ops in memory.
 #[derive(Debug)]
 pub(crate) struct LogState {
@@ -346,10 +349,23 @@ impl LogState {
         let is_purged = self.has_pending_purge && stamped.base_offset == 0;
         if stamped.base_offset != self.next_offset && !is_purged {
             self.record_offset_mismatch(op, stamped.base_offset, self.next_offset);
-            return Err("the batch's base offset is not the next local offset");
+            return Err(OFFSET_MISMATCH);
         }
         self.unapplied.batch(op, stamped.base_offset, next);
         self.recompute_next_offset();
+        Ok(())
+    }
+
+    fn accept_offset_request(
+        &mut self,
+        header: &PrepareHeader,
+        body: &[u8],
+    ) -> Result<(), &'static str> {
+        OffsetRequest::decode(header.operation(), body)
+            .map_err(|_| "the offset request does not decode")?;
+        if header.op() > self.no_effect_through {
+            self.record_marker(header, body);
+        }
         Ok(())
     }
 
@@ -402,18 +418,19 @@ impl vsr::Plane for LogState {
 
     fn accept(&mut self, prepare: &Message, source: vsr::Source) -> Result<(), &'static str> {
         let header = prepare.header::<PrepareHeader>();
-        match header.operation() {
+        let accepted = match header.operation() {
             Operation::SendMessages => self.accept_batch(header, prepare.body(), source),
             Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset => {
-                OffsetRequest::decode(header.operation(), prepare.body())
-                    .map_err(|_| "the offset request does not decode")?;
-                if header.op() > self.no_effect_through {
-                    self.record_marker(header, prepare.body());
-                }
-                Ok(())
+                self.accept_offset_request(header, prepare.body())
             }
             _ => Err("not an operation of a partition"),
+        };
+        if let Err(reason) = accepted
+            && reason != OFFSET_MISMATCH
+        {
+            tracing::warn!(group = %header.group(), op = header.op().0, reason, "prepare refused");
         }
+        accepted
     }
 
     fn truncated(&mut self, from: Op, removed: &[Message]) {

@@ -121,6 +121,7 @@ pub struct StoppedNode<'a> {
     identity: NodeIdentity,
     view: &'a dyn DiskView,
     shared: SharedFiles,
+    page_cache_id: Option<u64>,
 }
 
 impl<'a> StoppedNode<'a> {
@@ -131,7 +132,16 @@ impl<'a> StoppedNode<'a> {
             identity,
             view,
             shared,
+            page_cache_id: None,
         }
+    }
+
+    /// Gives the [`RecoveryOptions::page_cache_id`] that a start would have. If the node ran with
+    /// another one, the machine may have lost power since, even after a clean stop.
+    #[must_use]
+    pub fn with_page_cache_id(mut self, id: u64) -> Self {
+        self.page_cache_id = Some(id);
+        self
     }
 
     /// Describes the damage in the shared files. Each text begins with the file's name.
@@ -225,7 +235,10 @@ impl<'a> StoppedNode<'a> {
                 it.is_unsynced = first >= Some(found.manifest.synced.next);
             }
         }
-        if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
+        let writer = found.writer_page_cache_id;
+        let may_have_lost_power =
+            !stopped_cleanly || writer != 0 && self.page_cache_id.is_some_and(|id| id != writer);
+        if let Some(active) = found.segments.last().filter(|_| may_have_lost_power) {
             // An index is not synced until its segment's seal is complete, so a power cut can
             // garble that of the active segment, and those of the segments that were being sealed.
             let first_unsealed = active.start.min(found.manifest.synced.start);

@@ -172,6 +172,8 @@ pub struct Recovered {
     /// Whether the fixups drop index entries that are wrong, and not merely unwritten, of the
     /// segment in which the synced data ends (`manifest.synced`).
     pub(super) has_wrong_index_entries: bool,
+    /// The page cache through which `segments.end` was last written, or 0 if that is not recorded.
+    pub(crate) writer_page_cache_id: u64,
     /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
     /// segments stay.
     pub(crate) is_amnesic: bool,
@@ -234,6 +236,7 @@ impl Recovered {
             redundant_files: Vec::new(),
             damaged_files: Vec::new(),
             has_wrong_index_entries: false,
+            writer_page_cache_id: 0,
             is_amnesic: false,
             lost_messages_end: None,
             skipped_from: None,

@@ -133,6 +133,7 @@ impl Folder<'_> {
             found.sums.set(&end.synced, end.sum);
             found.manifest.scrub_position = end.scrubbed;
             found.manifest.checkpoint_op = end.checkpoint_op;
+            found.writer_page_cache_id = end.page_cache_id;
             // A crash has left the mark open, and the next write of the file clears it.
             found.manifest.needs_end_sync_at_stop = end.commit_mark.is_some_and(|it| it.is_open);
         }

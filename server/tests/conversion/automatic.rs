@@ -101,7 +101,8 @@ fn nothing_converts_while_the_level_is_held() {
     site.cluster.set(2, HOLD, "5");
     site.start();
     site.rename_old_stream();
-    let reason = "a conversion needs feature level 6, and the cluster is at level 5";
+    let reason = "a conversion needs feature level 6, and the cluster is at level 5; replica 2 \
+                  holds it with node.feature_level_max";
     assert_says(&ends_with(1, &mut site.conversion_command(TOPIC)), reason);
     let file = site.path("state.toml");
     let wanted = format!("[streams.{STREAM}.topics.{TOPIC}]\ndurability = \"persisted\"");

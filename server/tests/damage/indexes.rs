@@ -29,6 +29,23 @@ fn a_segment_that_fills_behind_lost_index_entries_verifies() {
 }
 
 #[test]
+fn a_garbled_active_index_is_damage_only_if_no_power_cut_can_have_followed_the_stop() {
+    let mut scene = Scene::new(1);
+    scene.cluster.nodes.stop_all();
+    let index = scene.segment(0, 0, 32).with_extension("index");
+    edit(&index, |bytes| bytes.fill(0xa5));
+    let (code, text) = scene.verify(0);
+    assert!(code == Some(3) && text.contains("32.index"), "{text}");
+
+    // A new lock file changes the id of the page cache, as a reboot does.
+    let lock = scene.cluster.nodes.data(0).join("biplane.lock");
+    fs::write(lock.with_extension("new"), "").unwrap();
+    fs::rename(lock.with_extension("new"), lock).unwrap();
+    let (code, text) = scene.verify(0);
+    assert_eq!(code, Some(0), "{text}");
+}
+
+#[test]
 fn an_index_that_was_rebuilt_just_before_a_power_cut_verifies() {
     let mut scene = Scene::new(1);
     // Each send gets an entry, but a rebuilt index has only one for every 64 KiB.

@@ -15,6 +15,7 @@ use biplane_wire::{
 };
 
 use super::{GroupKey, Look, Violation, view_change_quorum};
+use crate::disk::VirtualDisk;
 use crate::machine::GroupFacts;
 
 const NAME: &str = "O37 conversion";
@@ -63,6 +64,26 @@ fn positions(mut bytes: &[u8]) -> impl Iterator<Item = (View, Op)> {
         bytes = bytes.get(len as usize..)?.get(8..)?;
         Some(position)
     })
+}
+
+/// What the file `durability` of a converted folder says about the replica's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConvertedLog {
+    Discarded,
+    Continued,
+    /// The replica has missed the switch marker.
+    Missed,
+}
+
+impl ConvertedLog {
+    pub(crate) fn read(disk: &VirtualDisk, facts: &GroupFacts) -> Option<Self> {
+        let (bytes, _) = disk.durable(&file(facts, "durability"))?;
+        Some(match number::<8>(bytes, 16) {
+            Some(1) => Self::Continued,
+            Some(2) => Self::Missed,
+            _ => Self::Discarded,
+        })
+    }
 }
 
 fn has_memory_log(look: Look<'_>, group: GroupId) -> bool {

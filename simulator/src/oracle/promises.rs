@@ -20,6 +20,7 @@ use biplane_wire::{
 use self::recorded::Announced;
 pub(crate) use self::recorded::OpenRecord;
 use super::committed::describe;
+use super::conversion::ConvertedLog;
 use super::durable::DurableReader;
 use super::files::Promise;
 use super::{GroupKey, Look, Violation, replication_quorum};
@@ -374,7 +375,8 @@ impl Promises {
             // Only what is durable binds the node after a restart.
             let durable = self.reader.views(look.node, look.disk, &facts.superblock);
             // A replica that has missed a conversion, and has had no op since, claims no log view.
-            let is_empty = replica.is_partial()
+            let is_empty = ConvertedLog::read(look.disk, &facts).is_some()
+                && replica.is_partial()
                 && replica.commit_min() == Op::ZERO
                 && (replica.log().first()).is_none_or(|op| !replica.log().is_durable(op));
             let log_view = if is_empty { View(0) } else { durable.log_view };

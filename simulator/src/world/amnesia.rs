@@ -19,7 +19,7 @@ impl Healed {
         self.0.remove(&node);
     }
 
-    /// A replica has missed a conversion, and so gives up its log.
+    /// A replica cannot continue the log of an interrupted conversion, and so gives it up.
     pub(super) fn give_up(&mut self, node: u8, key: GroupKey) {
         if let Some(existed) = self.0.get_mut(&node) {
             existed.insert(key);

@@ -14,6 +14,7 @@ use super::outages::Moment;
 use crate::machine::{Effect, GroupFacts, Machine, commit_min};
 use crate::options::MachineKind;
 use crate::oracle::committed::Commit;
+use crate::oracle::conversion::ConvertedLog;
 use crate::oracle::messages::{Partition, is_stored_plain};
 use crate::oracle::{GroupKey, Violation};
 use crate::time::{MICROSECOND, WALL_START};
@@ -69,17 +70,21 @@ impl Watch {
             .collect()
     }
 
-    /// Those that open again from a folder that has just been converted.
-    fn closed(&self, node: &super::Node, count: usize, machine: &dyn Machine) -> Vec<GroupId> {
-        let is_converted = |(group, incarnation): &(GroupId, u64)| {
+    /// Those that open again from a folder that has just been converted, each with its record.
+    fn closed(
+        &self,
+        node: &super::Node,
+        count: usize,
+        machine: &dyn Machine,
+    ) -> Vec<(GroupId, ConvertedLog)> {
+        let converted = |(group, incarnation)| {
             let facts = machine
-                .facts(*group)
-                .filter(|it| it.incarnation == *incarnation);
-            let file = facts.and_then(|it| it.superblock.join("durability").ok());
-            file.is_some_and(|it| node.disk.durable(&it).is_some())
+                .facts(group)
+                .filter(|it| it.incarnation == incarnation)?;
+            Some((group, ConvertedLog::read(&node.disk, &facts)?))
         };
         let stopped = self.stopped(node.id, count, machine);
-        stopped.filter(is_converted).map(|it| it.0).collect()
+        stopped.filter_map(converted).collect()
     }
 }
 
@@ -277,13 +282,15 @@ impl World {
             self.watch.seen.insert((node, group), seen);
         }
         let gone = self.watch.gone(node, count, machine.as_ref());
-        for group in self
-            .watch
-            .closed(&self.nodes[usize::from(node)], count, machine.as_ref())
+        for (group, log) in
+            self.watch
+                .closed(&self.nodes[usize::from(node)], count, machine.as_ref())
         {
             self.counters.add("partitions that closed to open again", 1);
             self.set_aside(node, group);
-            if let Some(key) = self.key_on(node, group) {
+            if log == ConvertedLog::Discarded
+                && let Some(key) = self.key_on(node, group)
+            {
                 self.healed.give_up(node, key);
             }
         }

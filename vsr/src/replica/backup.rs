@@ -88,7 +88,7 @@ impl Replica {
         }
         self.check_timestamp(header)?;
         if let Err(reason) = cx.plane.accept(&message, Source::Live) {
-            tracing::warn!(group = %self.config.group, op = op.0, reason, "prepare refused");
+            tracing::debug!(group = %self.config.group, op = op.0, reason, "prepare refused");
             return Err(Ignored::Plane);
         }
         self.op_head = op;
@@ -232,7 +232,7 @@ impl Replica {
             self.truncate_from(op, cx);
         }
         if let Err(reason) = cx.plane.accept(&message, Source::Repair) {
-            tracing::warn!(group = %self.config.group, op = op.0, reason, "prepare refused");
+            tracing::debug!(group = %self.config.group, op = op.0, reason, "prepare refused");
             return Err(Ignored::Plane);
         }
         self.add_to_log(message, Trust::Verified, true, cx);

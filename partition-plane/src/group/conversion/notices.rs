@@ -89,7 +89,9 @@ impl Group {
         let since = *self.join_conversion(cx).quorum_since.get_or_insert(now);
         let awaited = cx.identity.peers().minus(cx.peers.disconnected());
         let is_complete = awaited.minus(synced).is_empty();
-        if is_complete || now - since >= GRACE_TICKS || is_early {
+        // The primary must give up first, since it is the one that postpones further conversions.
+        let grace = GRACE_TICKS * if self.part.replica.leads() { 1 } else { 2 };
+        if is_complete || now - since >= grace || is_early {
             self.join_conversion(cx).has_left_peer_behind = !is_complete;
             self.on_chosen(switch, cx);
         }

@@ -273,6 +273,15 @@ impl Core {
         let status = it.peers.own_report().conversion.iter();
         let topics = Vec::from_iter(status.flat_map(|it| &it.topics).filter_map(named));
         let older = |node| format!("replica {node} runs Apache Iggy or an older release");
+        let too_low = || {
+            let level = it.level_report(self.metadata.replica().config());
+            let causes = level.obstacles.iter().map(|cause| format!("; {cause}"));
+            format!(
+                "a conversion needs feature level 6, and the cluster is at level {}{}",
+                level.cluster,
+                String::from_iter(causes)
+            )
+        };
         let gate = it.feature_gate(Feature::Conversions);
         let waits_for = match gate {
             FeatureGate::ClosedBy(node) => Some((node, "to be upgraded")),
@@ -285,10 +294,7 @@ impl Core {
             refusal: match gate {
                 FeatureGate::Open => None,
                 FeatureGate::ClosedBy(node) => Some(older(node)),
-                FeatureGate::Undecided => Some(format!(
-                    "a conversion needs feature level 6, and the cluster is at level {}",
-                    it.features.level()
-                )),
+                FeatureGate::Undecided => Some(too_low()),
             },
             topics,
         }

@@ -549,7 +549,7 @@ fn purge(args: &PurgeArgs) -> Outcome<()> {
     let topic_address = &named(topic_address, &topic);
     let path = path_of(topic_address, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let action = format!("delete the {messages} of {topic_address}");
+    let action = format!("delete the {messages} of {topic_address} (only a backup undoes that)");
     members::warn(&cluster, &topic_address.stream, &[&topic]);
     args.consent.require_for(&cluster, &path, &topic, &action)?;
     // A purge by another client while the prompt was open must not be mistaken for this one.

@@ -24,6 +24,7 @@ use super::older;
 use super::{Finding, Foreign, Origin, Partitions, Source, SourceError};
 use crate::core::boot::{self, migrate};
 use crate::driver::node::root;
+use crate::driver::os::platform;
 use crate::driver::storage::file_disk::{FileView, LOCK};
 use crate::tools::files::{At as _, Lock, partition_folder};
 use crate::tools::progress::Progress;
@@ -107,7 +108,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         replica,
         replica_count,
     };
-    let partitions = StoppedNode::open(identity, &view);
+    let page_cache_id = fs::File::open(path.join(LOCK)).map_or(0, |it| platform::cache_id(&it));
+    let partitions = StoppedNode::open(identity, &view).with_page_cache_id(page_cache_id);
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
     let foreign = Foreign::find(path, &metadata.state);
