@@ -7,7 +7,7 @@ use biplane_wire::GroupId;
 
 use super::World;
 use crate::options::Options;
-use crate::oracle::removals::{Scale, first_unread};
+use crate::oracle::removals::{Scale, checksums, first_unread};
 use crate::oracle::{Violation, durable, show_group};
 use crate::planes::TINY_SCALE;
 use crate::time::{Nanos, SECOND};
@@ -96,6 +96,23 @@ impl World {
         }
     }
 
+    /// Whether a node with a full disk gives back a segment that no flush has completed, as its
+    /// empty index shows, and still has all its messages in memory.
+    fn undoes_failed_flush(&self, node: u8, group: GroupId, path: &DiskPath, going: &[u8]) -> bool {
+        let disk = &self.nodes[usize::from(node)].disk;
+        let index = DiskPath::new(&path.as_str().replace(".log", ".index")).ok();
+        let index = index.and_then(|it| disk.content(&it));
+        let is_in_memory = |checksum| {
+            let prepares = self.replica(node, group).into_iter();
+            let mut prepares = prepares.flat_map(|replica| replica.log().iter());
+            prepares.any(|it| checksums(it.body()).any(|it| it == checksum))
+        };
+        disk.is_full()
+            && is_segment(path)
+            && index.is_none_or(|it| it.is_empty())
+            && checksums(going).all(is_in_memory)
+    }
+
     fn judge_segment(
         &mut self,
         node: u8,
@@ -116,6 +133,9 @@ impl World {
         };
         self.counters.add("removals judged", 1);
         let going = bytes.get(kept..).unwrap_or_default();
+        if self.undoes_failed_flush(node, group, path, going) {
+            return Ok(());
+        }
         // A node may lack an offset that the log has stored, as after damage.
         let offsets = self.machine(node).map(|it| it.consumer_offsets(group));
         let read_here = first_unread(offsets.unwrap_or_default());
