@@ -176,18 +176,21 @@ impl Load {
         for producer in self.producers.drain(..) {
             producer.await.unwrap();
         }
-        wait_until("the group to read all", LIMIT, || {
+        let unread = || {
             assert!(!self.consumer.is_finished(), "the consumer has failed");
             let state = state.lock().unwrap();
-            let unread = state
-                .acknowledged
-                .iter()
-                .filter(|it| !state.consumed.contains(&it.1));
-            match unread.count() {
-                0 => Ok(()),
-                count => Err(format!("{count} are unread")),
-            }
-        });
+            let sent = state.acknowledged.iter().copied();
+            Vec::from_iter(sent.filter(|it| !state.consumed.contains(&it.1)))
+        };
+        // The client stores the offset of each partition between its polls, so on a busy disk one
+        // round through many partitions takes minutes.
+        let mut count = unread().len();
+        while count > 0 {
+            count = wait_until("the group to read more", 5 * LIMIT, || match unread() {
+                left if left.len() < count => Ok(left.len()),
+                left => Err(format!("unread partitions and ids: {left:?}")),
+            });
+        }
         self.consumer.abort();
         end(&self.consumer_client).await;
         let state = state.lock().unwrap();

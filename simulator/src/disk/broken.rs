@@ -101,6 +101,12 @@ impl Accesses {
 }
 
 impl VirtualDisk {
+    /// Whether the next read of `path` fails as a bad sector does.
+    pub(crate) fn has_unreadable_file(&self, path: &DiskPath) -> bool {
+        let broken = self.accesses.broken();
+        broken.is_some_and(|it| it.is_damage() && it.access.1 == *path && it.successes_left == 0)
+    }
+
     /// Fails `op` if it is broken. A failed sync drops the unsynced writes, as on Linux.
     pub(super) fn fail_if_broken(&mut self, op: &DiskOp) -> Result<(), DiskErrorKind> {
         let (verb, path) = (op.verb(), op.path());

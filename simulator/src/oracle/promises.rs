@@ -471,7 +471,7 @@ impl Promises {
 fn has_damaged_superblock(disk: &VirtualDisk, folder: &DiskPath) -> bool {
     let copies = [SuperblockCopy::A, SuperblockCopy::B];
     let mut paths = copies.iter().flat_map(|copy| folder.join(copy.name()));
-    paths.any(|path| disk.has_damage(&path, &(0..SECTOR)))
+    paths.any(|path| disk.has_damage(&path, &(0..SECTOR)) || disk.has_unreadable_file(&path))
 }
 
 #[cfg(test)]

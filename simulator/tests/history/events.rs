@@ -51,6 +51,20 @@ impl Event {
         Self::Retention,
     ];
 
+    /// A catch-up moves the missed bytes. How many are in memory or written when it ends depends on
+    /// the timing of flushes.
+    fn floor(self) -> Cost {
+        match self {
+            Self::CatchUp | Self::FailoverInCatchUp => Cost {
+                read: MISSED,
+                written: MISSED,
+                memory: MISSED,
+                ..FLOOR
+            },
+            _ => FLOOR,
+        }
+    }
+
     fn run(self, archive: &mut Archive) -> Cost {
         archive.restart();
         let cost = match self {
@@ -199,7 +213,8 @@ fn compare(topic: Topic) {
     });
     let mut costly = Vec::new();
     for ((event, small), large) in events.into_iter().zip(small).zip(large) {
-        let grows = |part: fn(Cost) -> u64| 2 * part(large) > 3 * part(small).max(part(FLOOR));
+        let floor = event.floor();
+        let grows = |part: fn(Cost) -> u64| 2 * part(large) > 3 * part(small).max(part(floor));
         let has_grown = grows(|cost| cost.read)
             || grows(|cost| cost.written)
             || grows(|cost| cost.memory)
