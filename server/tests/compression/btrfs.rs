@@ -62,8 +62,11 @@ fn a_compressed_folder_compresses_refilled_and_preallocated_segments_and_keeps_i
         let reserve = std::fs::metadata(folder.join("reserve.space")).unwrap();
         let reserved = std::os::unix::fs::MetadataExt::blocks(&reserve) * 512;
         assert_eq!(reserved, 4 << 20);
-        let stored = used_bytes(&folder) - empty - reserved;
-        println!("{program}: {stored} of {plain} bytes");
+        // The redo files have a fixed size, and are preallocated too.
+        let redo = std::fs::read_dir(folder.join("commits")).unwrap();
+        let redo: u64 = redo.map(|it| it.unwrap().metadata().unwrap().len()).sum();
+        let stored = used_bytes(&folder) - empty - reserved - redo;
+        println!("{program}: {stored} of {plain} bytes, and {redo} of redo files");
         assert!(stored < plain / 3, "{program}: {stored} of {plain} bytes");
     }
 }

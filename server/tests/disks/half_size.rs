@@ -19,6 +19,8 @@ use crate::support::raw_client::send_body;
 const TOPIC: &str = "events";
 const SMALL: usize = 2;
 const DISK_MIB: u32 = 60;
+/// About what the journal and the tables of ext4 take of such an image.
+const EXT4_OVERHEAD_MIB: u32 = 10;
 /// The first segments of all partitions together would leave no room for much else.
 const PARTITIONS: u32 = 8;
 const SEGMENT_MIB: u64 = 5;
@@ -75,7 +77,7 @@ impl Cluster {
         let disk = match kind {
             Kind::Tmpfs => Disk::Tmpfs(SmallDisk::mount_of(DISK_MIB, site.cluster.data(SMALL))),
             Kind::Ext4 => Disk::Image {
-                _mount: Image::mount("ext4", DISK_MIB.into(), &site, SMALL),
+                _mount: Image::mount("ext4", (DISK_MIB + EXT4_OVERHEAD_MIB).into(), &site, SMALL),
             },
         };
         let mut random = Random::new(1);

@@ -298,11 +298,27 @@ fn restore_one_node(nodes: &mut dyn Nodes) {
     nodes.start(&[node]);
 }
 
+/// Flips a bit in the last of these `bytes` where the partition's prepare log has them.
+fn damage_prepare_log(partition: &Path, bytes: &[u8]) {
+    for folder in fs::read_dir(partition).unwrap() {
+        let log = folder.unwrap().path().join("prepares.wal");
+        if let Ok(mut records) = fs::read(&log)
+            && let Some(found) = records.windows(bytes.len()).position(|it| it == bytes)
+        {
+            records[found + bytes.len() - 1] ^= 1;
+            fs::write(log, records).unwrap();
+        }
+    }
+}
+
 fn accept_damage(nodes: &mut dyn Nodes) {
+    // A node would repair its segment from its prepare log, and that log from its redo files.
+    restart_all(nodes);
+    wait_status(nodes);
     nodes.stop(&ALL);
     for node in ALL {
-        let segment = nodes.data(node).join(PARTITION);
-        let segment = segment.join(format!("{:020}.log", 0));
+        let partition = nodes.data(node).join(PARTITION);
+        let segment = partition.join(format!("{:020}.log", 0));
         // In a compressed file, one bit would cost all messages of a frame.
         let compressed = segment.with_extension("log.zst");
         if !segment.exists() {
@@ -311,7 +327,13 @@ fn accept_damage(nodes: &mut dyn Nodes) {
             assert!(zstd.status().expect("zstd runs").success());
         }
         let mut bytes = fs::read(&segment).unwrap();
-        bytes[2_000] ^= 1;
+        // A batch has its length at byte 32. The second one is hit.
+        let end_of = |start: usize| {
+            start + usize::from_le_bytes(*bytes[start + 32..].first_chunk().unwrap())
+        };
+        let batch = end_of(0)..end_of(end_of(0));
+        damage_prepare_log(&partition, &bytes[batch.clone()]);
+        bytes[batch.end - 1] ^= 1;
         fs::write(segment, bytes).unwrap();
     }
     nodes.start(&ALL);
