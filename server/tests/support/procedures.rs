@@ -266,7 +266,8 @@ fn correct_a_setting(nodes: &mut dyn Nodes) {
     }
 }
 
-fn fill_the_disks(nodes: &mut dyn Nodes) {
+/// Has the disks of all nodes count as full while `meanwhile` runs.
+fn with_full_disks(nodes: &mut dyn Nodes, meanwhile: impl FnOnce(&dyn Nodes)) {
     let restart_with = |nodes: &mut dyn Nodes, least: &str| {
         for node in ALL {
             nodes.set(node, "IGGY_PARTITION_MIN_FREE_SPACE", least);
@@ -275,8 +276,12 @@ fn fill_the_disks(nodes: &mut dyn Nodes) {
     };
     restart_with(nodes, "1000 TB");
     wait_reason(nodes, "disk_full");
-    sleep(A_WHILE);
+    meanwhile(nodes);
     restart_with(nodes, "");
+}
+
+fn fill_the_disks(nodes: &mut dyn Nodes) {
+    with_full_disks(nodes, |_| sleep(A_WHILE));
 }
 
 fn evict_the_members(nodes: &mut dyn Nodes) {
@@ -298,27 +303,31 @@ fn restore_one_node(nodes: &mut dyn Nodes) {
     nodes.start(&[node]);
 }
 
-/// Flips a bit in the last of these `bytes` where the partition's prepare log has them.
-fn damage_prepare_log(partition: &Path, bytes: &[u8]) {
-    for folder in fs::read_dir(partition).unwrap() {
-        let log = folder.unwrap().path().join("prepares.wal");
-        if let Ok(mut records) = fs::read(&log)
-            && let Some(found) = records.windows(bytes.len()).position(|it| it == bytes)
-        {
-            records[found + bytes.len() - 1] ^= 1;
-            fs::write(log, records).unwrap();
-        }
+/// Waits until `accept` takes the size of the partition's prepare log on every node.
+fn wait_prepare_logs(nodes: &dyn Nodes, accept: impl Fn(u64) -> bool) {
+    let began = Instant::now();
+    let is_accepted = |node| {
+        let entries = fs::read_dir(nodes.data(node).join(PARTITION)).unwrap();
+        let mut logs = entries.flat_map(|it| it.unwrap().path().join("prepares.wal").metadata());
+        logs.any(|log| accept(log.len()))
+    };
+    while !ALL.into_iter().all(is_accepted) {
+        assert!(began.elapsed().as_secs() < 120, "a log has another size");
+        sleep(Duration::from_millis(200));
     }
 }
 
 fn accept_damage(nodes: &mut dyn Nodes) {
-    // A node would repair its segment from its prepare log, and that log from its redo files.
-    restart_all(nodes);
+    // A node would repair its segment from its prepare log, which it empties on a full disk.
+    wait_prepare_logs(nodes, |bytes| bytes >= 64 << 10);
+    with_full_disks(nodes, |nodes| {
+        wait_prepare_logs(nodes, |bytes| bytes < 32 << 10)
+    });
     wait_status(nodes);
     nodes.stop(&ALL);
     for node in ALL {
-        let partition = nodes.data(node).join(PARTITION);
-        let segment = partition.join(format!("{:020}.log", 0));
+        let segment = nodes.data(node).join(PARTITION);
+        let segment = segment.join(format!("{:020}.log", 0));
         // In a compressed file, one bit would cost all messages of a frame.
         let compressed = segment.with_extension("log.zst");
         if !segment.exists() {
@@ -327,13 +336,7 @@ fn accept_damage(nodes: &mut dyn Nodes) {
             assert!(zstd.status().expect("zstd runs").success());
         }
         let mut bytes = fs::read(&segment).unwrap();
-        // A batch has its length at byte 32. The second one is hit.
-        let end_of = |start: usize| {
-            start + usize::from_le_bytes(*bytes[start + 32..].first_chunk().unwrap())
-        };
-        let batch = end_of(0)..end_of(end_of(0));
-        damage_prepare_log(&partition, &bytes[batch.clone()]);
-        bytes[batch.end - 1] ^= 1;
+        bytes[2_000] ^= 1;
         fs::write(segment, bytes).unwrap();
     }
     nodes.start(&ALL);
