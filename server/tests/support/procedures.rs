@@ -77,10 +77,11 @@ pub(crate) const REPAIRS: &[Event] = &[
     Event("a node from its copy", Offsets::New, restore_one_node),
     Event("accepted damage", Offsets::New, accept_damage),
     Event("a refilled directory", Offsets::New, refill_a_directory),
+    // After the jump of a restore, new offsets from 0 would never pass the consumer's position.
+    Event("a lost directory", Offsets::Reused, lose_a_directory),
     Event("a restored backup", Offsets::New, restore_a_backup),
     OLD_COPIES,
     Event("all from one copy", Offsets::Reused, restore_from_one_copy),
-    Event("a lost directory", Offsets::Reused, lose_a_directory),
 ];
 
 fn biplane(nodes: &dyn Nodes, words: &str) -> Command {
