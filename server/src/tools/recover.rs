@@ -352,7 +352,8 @@ fn adopt(
              adopt it there.\nIf a node still has its own, move these away instead: they are \
              refilled from that node.\nThe restored nodes must have stopped cleanly. If one has \
              files streams/*.tail or commits/redo.*,\nthese directories may LACK its newest \
-             messages: start and stop that cluster without clients,\nthen copy and adopt them again."
+             messages: start and stop that cluster without clients,\nthen copy and adopt them \
+             again."
     };
     let loss = match after_crash {
         Some(_) => "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG OR REDO FILES IS LOST.",
