@@ -244,8 +244,8 @@ impl Group {
             && !self.part.faults.is_damaged()
     }
 
-    /// Whether a deferral goes on although it may not. A later step of the same call can cause
-    /// that.
+    /// Whether flushes are still deferred although that is no longer allowed. `settle` can end in
+    /// this state, so the group then needs the next tick.
     pub(super) fn must_release_deferred(&self, cx: &Context) -> bool {
         self.storage.deferred.is_waiting() && !self.may_defer(cx)
     }

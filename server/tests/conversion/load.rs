@@ -182,8 +182,7 @@ impl Load {
             let sent = state.acknowledged.iter().copied();
             Vec::from_iter(sent.filter(|it| !state.consumed.contains(&it.1)))
         };
-        // The client stores the offset of each partition between its polls, so on a busy disk one
-        // round through many partitions takes minutes.
+        // The consumer polls the partitions in turn, which can take minutes on a busy machine.
         let mut count = unread().len();
         while count > 0 {
             count = wait_until("the group to read more", 5 * LIMIT, || match unread() {
