@@ -304,9 +304,11 @@ fn a_replica_ends_when_its_logs_fail_and_writes_all_other_files_again() {
     assert!(it.ask("POST", "/streams/shop/topics", topic));
     it.scene.send("large", 0..1);
     it.scene.expect(it.node, "large", 0..1);
-    // A record of this size is synced in the log itself.
+    // With its three headers this prepare is one byte too small to be placed in the segment, and
+    // its record is too large for the redo files. So it is synced in the log itself.
+    const PAYLOAD: usize = (256 << 10) - 1 - (256 + 256 + 48);
     let fault = it.arm("!*/prepares.wal");
-    it.scene.send_with("large", 1..2, |_| vec![1; 300_000]);
+    it.scene.send_with("large", 1..2, |_| vec![1; PAYLOAD]);
     it.await_end(fault);
     assert!(it.ask("DELETE", "/streams/shop/topics/large", ""));
     it.cut_power();
