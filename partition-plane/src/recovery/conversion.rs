@@ -98,7 +98,9 @@ impl Folder<'_> {
             found.last_fixups.extend([discard, self.paths.sync_dir()]);
         }
         if record.is_late() {
-            // From now on a missing prepare log is a lost one.
+            // From now on a missing prepare log is a lost one, so the log must exist first.
+            let creation = prepare_log::create(&self.paths, self.spec, None);
+            found.last_fixups.extend(creation);
             let log = LogState::Begun;
             let record = ConversionRecord { log, ..record };
             let write = record.write(&self.paths, self.spec.created_revision);

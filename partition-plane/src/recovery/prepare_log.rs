@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use biplane_journal::{
-    self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
-    LogScope, QueueId, Reference, Wal, WalConfig, WalOutput, Witnessing,
+    self as journal, DirEntry, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView,
+    Entry, LogScope, QueueId, Reference, Wal, WalConfig, WalOutput, Witnessing,
 };
 use biplane_vsr::LogEntry;
 use biplane_wire::{Message, Op, PrepareHeader, xxh3};
@@ -15,7 +15,7 @@ use biplane_wire::{Message, Op, PrepareHeader, xxh3};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
-use crate::format::paths::Paths;
+use crate::format::paths::{self, Paths};
 use crate::format::segments;
 
 /// The name of the log in its directory.
@@ -166,6 +166,14 @@ pub(crate) fn config(
 pub(crate) fn path(paths: &Paths, spec: &GroupSpec) -> DiskPath {
     let folder = paths.file(&directory(spec));
     folder.join(FILE_NAME).expect("the name is allowed")
+}
+
+/// Returns the operations that durably create a partition's log, with at most one record.
+pub(crate) fn create(paths: &Paths, spec: &GroupSpec, only: Option<&Message>) -> [DiskOp; 2] {
+    let content = only.map(file_with).unwrap_or_default();
+    let file = paths::replace(path(paths, spec), content);
+    let path = paths.file(&directory(spec));
+    [DiskOp::CreateDirs { path }, file]
 }
 
 /// Returns the content of a log whose only record is `prepare`: its frame and a checksum.

@@ -113,11 +113,8 @@ impl Group {
         let mut steps = Vec::from(paths.offset_folders().map(paths::sync_dir));
         let path = paths.end_file();
         steps.push(DiskOp::Sync { path });
-        if let Some(switch) = switch {
-            let path = paths.file(&prepare_log::directory(spec));
-            steps.push(DiskOp::CreateDirs { path });
-            let log = prepare_log::path(paths, spec);
-            steps.push(paths::replace(log, prepare_log::file_with(switch)));
+        if switch.is_some() {
+            steps.extend(prepare_log::create(paths, spec, switch));
         }
         if record.is_late() {
             // As after an interrupted install, the replica votes, and pulls the primary's state.
