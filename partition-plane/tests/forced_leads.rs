@@ -80,6 +80,7 @@ fn a_forced_lead_with_a_full_pipeline_keeps_all_its_ops() {
 
 /// The segments lag behind the prepare logs, so each start applies the jump again.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_logged_jump_survives_a_crash_at_each_write_of_the_segments() {
     let is_of_segments = |op: &DiskOp| {
         let name = op.path().name();

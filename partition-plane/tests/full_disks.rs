@@ -68,6 +68,7 @@ fn held_messages_take_the_reserve_only_for_an_offset_that_no_log_has() {
 
 /// The deferred messages are written once the log has grown, because it cannot shrink before.
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn stored_offsets_do_not_let_a_prepare_log_use_up_the_reserve() {
     let mut world = start(DurabilityPolicy::Persisted, 1 << 20);
     fill(&mut world, 1..5);

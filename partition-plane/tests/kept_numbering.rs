@@ -204,6 +204,7 @@ fn crash_at_each_step(count: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_keeps_the_numbering_after_a_crash_at_any_step() {
     crash_at_each_step(1);
 }

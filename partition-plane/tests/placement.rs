@@ -111,6 +111,7 @@ fn a_large_batch_is_written_once() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_crash_of_all_nodes_at_any_disk_request_keeps_what_was_acknowledged() {
     let sizes = [LARGE, SMALL, LARGE, LARGE, SMALL, LARGE, LARGE, LARGE];
     for (segment_size, loses_unsynced) in [(1 << 20, true), (1 << 20, false), (8000, true)] {

@@ -87,6 +87,7 @@ pub(crate) fn topic_of_level_3() -> Value {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn beside_a_peer_of_0_6_0_a_node_says_what_to_do_and_keeps_the_features_of_that_release() {
     let mut site = Site::new(3);
     let _peer = replace_last(&mut site, State::reporting(4));

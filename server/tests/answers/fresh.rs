@@ -69,6 +69,7 @@ fn now() -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: scripts/test-thorough"]
 async fn timestamps_do_not_precede_their_requests() {
     let (cluster, _) = ready(Setup::new(1), &[]);
     let client = with_topic(&cluster).await;

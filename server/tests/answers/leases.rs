@@ -135,6 +135,7 @@ fn offsets(batch: &Value) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_lease_is_fetched_extended_and_acknowledged_at_any_node() {
     let mut shop = Shop::new(Setup::new(3), 2);
     let primary = shop.cluster.primary();

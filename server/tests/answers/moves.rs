@@ -155,6 +155,7 @@ async fn a_leave_takes_no_work_from_the_other_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_hold_lets_polls_by_offset_pass_and_ends_with_its_member() {
     let mut cluster = with_group(1, PARTITIONS, json!({}), "1h");
     let [former, owner] = after_a_leave(&mut cluster).await;

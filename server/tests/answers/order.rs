@@ -179,6 +179,7 @@ fn two_thousand_producers_on_one_partition_get_no_refusal() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_ping_passes_a_metadata_write_that_waits() {
     let mut site = Site::start(3);
     let mut client = site.pipeline(0);
@@ -207,6 +208,7 @@ fn a_stop_refuses_the_sends_that_wait() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_refused_send_is_stored_once_however_far_it_was_overtaken() {
     let mut site = Site::start(1);
     let mut client = site.pipeline(0);
@@ -243,6 +245,7 @@ fn newer_sends_stay_behind_a_refused_one() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_overtaken_creation_is_executed_on_every_node() {
     const ALREADY_APPLIED: u32 = 59;
     let create = |client: &mut Pipeline, number, name| {

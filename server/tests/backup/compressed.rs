@@ -102,6 +102,7 @@ fn a_run_without_the_choice_takes_no_compressed_file_of_an_interrupted_one() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_damaged_file_returns_in_its_form_and_another_frame_of_the_same_bytes_stays() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

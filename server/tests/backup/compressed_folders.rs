@@ -89,6 +89,7 @@ fn compressed_folders_serve_and_are_sources_before_and_after_their_start() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_takes_up_the_setting_and_keeps_its_files_without_it() {
     let (mut site, backup, first) = backed_up();
     let standby = standby_at(&backup, &first);

@@ -97,6 +97,7 @@ impl Cloud {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_request_for_keys_is_repeated_unless_the_refusal_is_final() {
     for (source, fault, is_repeated) in [
         (

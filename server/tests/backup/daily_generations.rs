@@ -35,6 +35,7 @@ fn delete(site: &mut Site, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_generation_before_a_deletion_or_purge_stays_for_14_days_from_then() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -67,6 +68,7 @@ fn the_generation_before_a_deletion_or_purge_stays_for_14_days_from_then() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_latest_generation_of_each_of_14_days_stays_unless_a_count_was_chosen() {
     let site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -130,6 +132,7 @@ fn a_feed_keeps_its_generation_before_a_purge() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_full_store_costs_the_oldest_generations_and_never_the_latest() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();

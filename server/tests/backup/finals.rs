@@ -67,6 +67,7 @@ fn a_feed_ends_at_a_freeze_with_all_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_takes_another_generation_than_the_final_one_only_with_a_flag() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

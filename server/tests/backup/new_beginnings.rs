@@ -56,6 +56,7 @@ fn assert_kept(edit: impl Fn(&Path)) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_came_back_empty_erases_neither_backup_nor_standby() {
     assert_kept(|_| {});
 }

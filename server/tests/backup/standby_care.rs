@@ -97,6 +97,7 @@ fn verify_finds_damage_in_a_standby_and_the_follower_repairs_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_damaged_standby_without_a_backup_claims_nothing_and_takes_the_copy_of_a_peer() {
     let (_site, backup, name) = backed_up();
     let plain = plain_restore(&backup);
@@ -191,6 +192,7 @@ fn a_standby_that_must_delete_first_takes_its_claim_back() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_is_no_longer_final_once_it_sees_a_run_after_the_freeze() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

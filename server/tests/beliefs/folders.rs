@@ -141,6 +141,7 @@ fn a_forced_lead_warns_of_a_folder_without_messages() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_fresh_start_leaves_lost_and_found_alone() {
     let mut site = filled(1);
     let folders = ["lost+found", "streams/lost+found"];

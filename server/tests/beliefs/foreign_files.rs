@@ -185,6 +185,7 @@ fn a_runtime_folder_that_had_other_files_keeps_them() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_node_starts_on_a_folder_that_was_partly_deleted() {
     let mut site = filled(1);
     let data = site.cluster.data(0);

@@ -124,6 +124,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_dry_run_shows_the_plan_that_a_real_run_makes() {
     let site = Site::start(1);
     let empty = site.state();
@@ -314,6 +315,7 @@ fn a_right_to_an_unused_id_does_not_pass_to_a_new_topic() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_export_that_lacks_a_user_fails() {
     let site = Site::start(1);
     printed(site.apply(SHOP, ""));

@@ -12,6 +12,7 @@ fn remote(port: &ClaimedPort) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_credential_goes_in_clear_text_only_with_consent() {
     let site = Site::start(1);
     site.produce("s t --create", "a\n");

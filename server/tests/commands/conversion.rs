@@ -53,6 +53,7 @@ fn alter_opts_out_or_converts_after_asking() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn apply_changes_only_a_durability_that_is_stated() {
     let site = with_old_topic(1);
     assert_eq!(site.plan("[streams.s.topics.t]")["changes"], json!([]));

@@ -18,6 +18,7 @@ use self::scene::{HOUR, assert_copied, copy, messages, pins, position, send, sen
 use super::site::{Site, assert_fails, printed};
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     let site = Site::start(1);
     let options = "--retention 7d --max-size 10GB --durability persisted --segment-size 4MiB \

@@ -82,6 +82,7 @@ fn the_tcp_port_is_soon_called_a_wrong_address() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn more_partitions_delete_nothing() {
     let site = Site::start(1);
     site.run("topic create s t --max-size 8MiB");
@@ -143,6 +144,7 @@ fn lists_show_what_a_user_may_see_until_it_is_deleted() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn positions_mean_what_was_typed() {
     let site = Site::start(1);
     site.produce("s t --create", numbers(0..10));

@@ -154,6 +154,7 @@ async fn a_new_topic_is_persisted_unless_it_opts_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_cluster_can_opt_out_and_its_topics_keep_their_durability() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all(KEY, REPLICATED);
@@ -181,6 +182,7 @@ async fn a_cluster_can_opt_out_and_its_topics_keep_their_durability() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_copy_is_replicated_only_if_its_source_has_opted_out() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all(KEY, REPLICATED);

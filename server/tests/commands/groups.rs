@@ -193,6 +193,7 @@ async fn a_purge_and_a_deletion_name_the_live_members() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deletion_is_refused_while_a_group_has_members() {
     let site = Site::start(1);
     site.run("topic create s idle");

@@ -115,6 +115,7 @@ fn through_doubles(line: &str, write: fn(f64) -> String) -> String {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn numbers_survive_tools_that_read_them_as_doubles() {
     let mut values: Vec<(u8, Vec<u8>)> = vec![(14, 20_f32.to_le_bytes().into())];
     for float in [20.0, -20.0, 0.0, -0.0, 0.5, 1e18, 1e20, f64::NAN] {

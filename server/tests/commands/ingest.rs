@@ -72,6 +72,7 @@ fn every_node_takes_keyed_lines_for_all_partitions() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn bodies_are_split_as_asked_and_a_refused_one_stores_nothing() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 1");
@@ -133,6 +134,7 @@ fn bodies_are_split_as_asked_and_a_refused_one_stores_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn produce_keeps_keys_and_reads_them_back() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 4");

@@ -88,6 +88,7 @@ fn text_that_begins_like_a_signature_is_sent() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_file_in_another_form_gets_a_hint() {
     let site = Site::start(1);
     site.produce("s t --create --from-json", "  \n{\"payload\":\"a\"}\n");
@@ -129,6 +130,7 @@ fn utf16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn lines_in_utf16_are_stored_in_utf8_and_other_bytes_unchanged() {
     let site = Site::start(1);
     site.run("topic create s t");

@@ -63,6 +63,7 @@ fn a_member_leaves_at_its_timeout_and_the_next_gets_what_was_not_read() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_follower_keeps_an_inherited_ignore_of_sigint() {
     let site = Site::start(1);
     site.produce("s t --create", "first\n");
@@ -122,6 +123,7 @@ fn a_silent_node_does_not_keep_an_interrupted_producer() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_producer_follows_the_number_of_partitions() {
     let site = Site::start(1);
     let mut producer = spawn(&site, "produce s t --create --batch 1");
@@ -236,6 +238,7 @@ fn a_member_repeats_no_unstored_message_when_another_topic_takes_the_name() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_smaller_topic_that_takes_the_name_neither_ends_nor_rewinds_a_command() {
     let site = Site::start(1);
     site.run("topic create s t0 --partitions 2");

@@ -169,6 +169,7 @@ fn reading_begins_and_ends_where_it_is_told() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_terminal_gets_text_and_a_pipe_the_bytes() {
     let site = Site::start(1);
     let (name, payload) = (

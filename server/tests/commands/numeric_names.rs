@@ -334,6 +334,7 @@ fn each_flag_reaches_its_own_topic() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn http_deletes_by_an_ambiguous_number_only_with_created_at() {
     let site = crowded_site();
     let call = |line: &str| site.call(0, site.token(), line, &Value::Null);

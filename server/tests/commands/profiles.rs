@@ -215,6 +215,7 @@ fn a_login_beyond_the_limit_of_tokens_says_what_to_do() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_command_does_not_choose_between_a_running_dev_and_the_profile_in_use() {
     let site = Site::start(1);
     log_in(&site, &format!("--address {}", site.address));

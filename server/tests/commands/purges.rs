@@ -56,6 +56,7 @@ async fn the_official_consumer_with_its_defaults_reads_all_that_follows_a_purge(
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_purged_topic_that_had_a_group_is_restored_from_a_backup() {
     // An empty partition that ends at 1 reports the same as one that ends at 0.
     for (count, read) in [(10, 4), (1, 1)] {

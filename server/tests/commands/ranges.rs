@@ -46,6 +46,7 @@ fn last_counts_back_across_the_gap_of_a_crash() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_timestamp_of_the_json_is_a_position() {
     let site = Site::start(1);
     site.produce("s t --create", numbers(0..5));
@@ -60,6 +61,7 @@ fn a_timestamp_of_the_json_is_a_position() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_range_that_can_hold_nothing_is_not_silent() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 2");

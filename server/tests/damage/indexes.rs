@@ -46,6 +46,7 @@ fn a_garbled_active_index_is_damage_only_if_no_power_cut_can_have_followed_the_s
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_index_that_was_rebuilt_just_before_a_power_cut_verifies() {
     let mut scene = Scene::new(1);
     // Each send gets an entry, but a rebuilt index has only one for every 64 KiB.

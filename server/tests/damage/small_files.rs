@@ -48,6 +48,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_damaged_purge_generation_takes_no_message_and_hides_no_purge() {
     let mut scene = Scene::new(1);
     let purge = |scene: &Scene, topic| {

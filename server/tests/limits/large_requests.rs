@@ -57,6 +57,7 @@ fn begin_http_poll(node: &Node, count: usize) -> TcpStream {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn sends_pass_while_the_reply_to_an_http_poll_is_encoded() {
     let mut count = 16;
     let (nodes, mut producer) = filled("", count);
@@ -83,6 +84,7 @@ fn sends_pass_while_the_reply_to_an_http_poll_is_encoded() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn sends_pass_while_a_poll_is_decrypted() {
     const COUNT: usize = 60;
     let sections = "[encryption]\nenabled = true\n\

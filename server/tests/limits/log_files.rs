@@ -36,6 +36,7 @@ fn wait_lines(file: &Path, count: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn no_line_is_lost_after_the_file_was_deleted_or_moved() {
     let nodes = Start::default().ready();
     let node = &nodes.all[0];

@@ -214,6 +214,7 @@ fn a_refilled_copy_removes_deleted_topics_and_quarantines_a_folder_without_an_ow
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn deleting_a_topic_keeps_the_foreign_folders_in_its_place() {
     let mut site = Site::with_topics(1);
     site.send_to_all(3, 10);

@@ -215,6 +215,7 @@ fn all_open(nodes: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_archive_of_a_single_node_opens() {
     all_open(1);
 }

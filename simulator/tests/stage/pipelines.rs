@@ -208,6 +208,7 @@ fn overtake(applications: &mut Applications<'_>, task: Task, newer: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn sends_wait_in_order_while_the_backups_pause() {
     perform(0, 3, &[Sdk::Java(160); 4], pause_backups);
 }

@@ -40,6 +40,7 @@ fn an_offset_behind_held_messages_is_written_in_time_on_full_disks() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_persisted_topic_is_purged_after_a_kill_on_full_disks() {
     perform_seeds(&[1], 3, LONG, |stage| {
         stage.create_topic_with(&[("durability", "persisted")]);

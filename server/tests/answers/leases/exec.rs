@@ -65,6 +65,7 @@ fn a_message_is_acknowledged_only_after_exit_code_0_and_stays_text() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_failing_message_becomes_a_dead_letter_but_a_typo_makes_none() {
     let shop = Shop::new(Setup::new(1), 1);
     shop.send(0, &[b"\xff", b"slow", b"good"]);

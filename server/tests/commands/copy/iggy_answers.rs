@@ -121,6 +121,7 @@ fn an_empty_poll_is_repeated_while_the_counts_contradict_it() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_absent_offset_is_read_again() {
     let site = site_with_messages();
     site.run("consume s t --group g --count 7");

@@ -65,6 +65,7 @@ fn a_checkpoint_that_is_ahead_behind_or_lost_neither_skips_nor_repeats() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_second_writer_is_noticed_across_a_gap_of_the_source() {
     let mut site = site_with(REPLICATED);
     site.run("topic create s t");

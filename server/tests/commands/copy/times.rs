@@ -59,6 +59,7 @@ fn fill(site: &Site) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_time_among_copied_messages_is_refused_and_a_later_one_is_found() {
     let site = Site::start(1);
     let time = fill(&site);
@@ -84,6 +85,7 @@ fn a_time_among_copied_messages_is_refused_and_a_later_one_is_found() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn origin_timestamps_select_messages_in_any_order() {
     let site = Site::start(1);
     let line = |it: u64| json!({ "origin_timestamp": BASE + it, "payload": it.to_string() });
