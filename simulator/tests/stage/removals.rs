@@ -126,7 +126,14 @@ impl Case {
 
             // A crash of all nodes may take the newest ops of a `replicated` topic, and says so.
             let may_warn = self.durability == "replicated";
-            let is_quiet = stage.play.counted("partitions fenced") == 0
+            // If their write is garbled, the node also reports the bytes that it has quarantined.
+            let has_cut = |node: &u8| {
+                let files = stage.play.files(*node);
+                let is_cut = |name: &str| name.contains(".fenced.") && name.contains(".log.");
+                may_warn && expected.has_torn_writes && files.iter().any(|(name, _)| is_cut(name))
+            };
+            let cuts = nodes.clone().filter(has_cut).count() as u64;
+            let is_quiet = stage.play.counted("partitions fenced") <= cuts
                 && (may_warn || stage.play.counted("losses reported") == 0);
             stage.expect(is_quiet, "no false alarm");
         });
