@@ -8,5 +8,5 @@
 //!
 //! `BIPLANE_CRASH_ROUNDS=200` runs that many rounds instead of a few.
 
-pub(crate) mod limits;
+mod limits;
 mod rounds;

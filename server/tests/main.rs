@@ -34,4 +34,3 @@ mod settings;
 mod support;
 mod surroundings;
 mod tidy;
-mod whole_machine;

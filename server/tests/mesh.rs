@@ -8,7 +8,7 @@ mod client_tls;
 mod crossed;
 mod faults;
 mod forwarded_logins;
-pub(crate) mod hostile;
+mod hostile;
 mod modes;
 mod nodes;
 mod switching;

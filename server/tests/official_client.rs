@@ -7,7 +7,7 @@
 mod abuse;
 mod balancer;
 mod calls;
-pub(crate) mod crowd;
+mod crowd;
 mod delivery;
 mod dev;
 mod drop_in;

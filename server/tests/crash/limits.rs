@@ -66,9 +66,10 @@ async fn a_full_disk_loses_nothing_and_service_returns_with_the_room() {
     );
 }
 
-pub(crate) async fn many_partitions_are_served_with_few_open_files() {
-    // Hundreds of partitions elect at once, with the short timers.
-    let _alone = crate::support::machine::alone();
+/// Hundreds of partitions elect at once, with the short timers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "alone: scripts/test-thorough"]
+async fn many_partitions_are_served_with_few_open_files() {
     let seed = seed("many_partitions_are_served_with_few_open_files");
     let payload_max = 200;
     let plan = Plan { seed, payload_max };

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::nodes::{SECRET, auth, serving};
 use crate::support::producers::Producers;
-use crate::support::{Random, machine, seed};
+use crate::support::{Random, seed};
 
 const CONNECTIONS: usize = 1_000;
 const THREADS: usize = 4;
@@ -209,8 +209,9 @@ async fn rate(load: &Producers, window: Duration) -> f64 {
     (load.batches() - before) as f64 / start.elapsed().as_secs_f64()
 }
 
-pub(crate) async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
-    let _alone = machine::alone();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "alone: scripts/test-thorough"]
+async fn a_thousand_hostile_connections_change_neither_service_nor_memory() {
     let seed = seed("a_thousand_hostile_connections");
     let long: Option<u64> = std::env::var("BIPLANE_HOSTILE_SECONDS")
         .ok()

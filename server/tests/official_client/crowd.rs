@@ -17,7 +17,6 @@ use iggy::prelude::{
 };
 
 use crate::support::cluster::Cluster;
-use crate::support::machine;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{self, connect, create_topic, named};
 
@@ -108,8 +107,9 @@ fn never_read(address: SocketAddr) -> TcpStream {
     stream
 }
 
-pub(crate) async fn a_crowd_does_not_keep_a_client_from_working() {
-    let _alone = machine::alone();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "alone: scripts/test-thorough"]
+async fn a_crowd_does_not_keep_a_client_from_working() {
     let crowd = crowd();
     let mut cluster = Cluster::serving_with_real_hashes();
     let primary = cluster.primary();

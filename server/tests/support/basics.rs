@@ -4,9 +4,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
-
-use super::machine;
 
 /// Root user of every test cluster, as `--with-default-root-credentials` makes it.
 pub(crate) const USER: &str = "iggy";
@@ -22,11 +21,9 @@ pub(crate) enum Credential {
 }
 
 /// A folder that goes with the value, unless `BIPLANE_TEST_KEEP` asks to keep it for a look.
-/// Every cluster has one, so it also holds the cluster's share of the machine.
 #[derive(Debug)]
 pub(crate) struct TestFolder {
     folder: TempDir,
-    _share: machine::Share,
 }
 
 impl TestFolder {
@@ -35,15 +32,17 @@ impl TestFolder {
     }
 
     pub(crate) fn within(parent: &Path) -> Self {
+        // Every cluster has a folder, and `cargo test` keeps the sockets of all in one process.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        let current = maximum;
+        setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("the hard limit");
+
         let mut folder = tempfile::tempdir_in(parent).expect("a folder for the test");
         if std::env::var_os("BIPLANE_TEST_KEEP").is_some() {
             folder.disable_cleanup(true);
             println!("kept: {}", folder.path().display());
         }
-        Self {
-            folder,
-            _share: machine::share(),
-        }
+        Self { folder }
     }
 
     pub(crate) fn path(&self) -> &Path {

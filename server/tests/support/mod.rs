@@ -13,7 +13,6 @@ pub(crate) mod deployment;
 pub(crate) mod dev_cluster;
 pub(crate) mod durability;
 pub(crate) mod ledger;
-pub(crate) mod machine;
 pub(crate) mod messages;
 pub(crate) mod outages;
 pub(crate) mod polled;

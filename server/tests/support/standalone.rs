@@ -5,7 +5,6 @@ pub(crate) mod background;
 mod basics;
 pub(crate) mod checker;
 pub(crate) mod deployment;
-mod machine;
 mod outages;
 pub(crate) mod polled;
 pub(crate) mod ports;
