@@ -5,7 +5,6 @@ pub(crate) mod file_modes;
 mod near_misses;
 mod open_ports;
 mod secrets;
-mod upgrade_notes;
 
 use std::fs;
 use std::path::Path;

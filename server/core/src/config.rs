@@ -41,7 +41,6 @@ mod sections;
 mod structure;
 mod telemetry;
 mod typing;
-mod upgrade;
 mod validate;
 mod values;
 mod variables;
@@ -72,7 +71,6 @@ pub use sections::{
     ListenerTls, Logging, Ports, Quic, QuicCertificate, RosterNode, Tcp, WebSocket,
 };
 pub use telemetry::Export;
-pub use upgrade::UpgradeNote;
 pub use validate::HEARTBEAT_TIMEOUT_MIN;
 pub use values::{ConfigDuration, ConfigSize, Secret};
 pub use values::{Expiry, parse_expiry};

@@ -6,15 +6,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::config::{
-    Config, ConfigError, Place, Problem, UpgradeNote, Variables, example, read_file,
-};
+use crate::config::{Config, ConfigError, Place, Problem, Variables, example, read_file};
 use crate::driver::net::tls::{Findings, TlsError};
 use crate::tools::config_path::{self, PathArgs};
 use crate::tools::terminal::Format;
 use crate::tools::words::counted;
-
-const NOTES_HEADING: &str = "these notes concern only an upgrade from 0.7.0; see CHANGELOG.md";
 
 #[derive(Subcommand)]
 pub(super) enum ConfigCommand {
@@ -73,7 +69,6 @@ struct Report {
     problems: Vec<Problem>,
     certificate_problems: Vec<TlsError>,
     warnings: Vec<String>,
-    notes: Vec<UpgradeNote>,
 }
 
 impl Report {
@@ -86,10 +81,6 @@ impl Report {
         problems.sort_by_key(|problem| line_of(problem).unwrap_or(usize::MAX));
         let files = checked.config.as_ref().map(Findings::of);
         let files = files.unwrap_or_default();
-        let notes = checked
-            .config
-            .as_ref()
-            .map(|it| it.upgrade_notes(&variables));
         let mut warnings = Vec::from_iter(files.warnings.iter().map(TlsError::to_string));
         let of_settings = checked.config.into_iter().flat_map(|it| it.warnings);
         warnings.extend(of_settings.map(|it| it.message));
@@ -98,7 +89,6 @@ impl Report {
             problems,
             certificate_problems: files.problems,
             warnings,
-            notes: notes.unwrap_or_default(),
         })
     }
 
@@ -113,13 +103,7 @@ impl Report {
             (problems, _) => counted(problems as u64, "problem"),
         };
         let problems = self.problems.iter().map(Problem::to_string);
-        let heading = self.notes.first().map(|_| NOTES_HEADING.to_owned());
-        let note = |it: &UpgradeNote| format!("note: {}: {}", it.key, it.message);
-        // The notes come first, so that they do not push a problem off the screen.
-        heading
-            .into_iter()
-            .chain(self.notes.iter().map(note))
-            .chain(problems)
+        problems
             .chain(self.certificate_problems.iter().map(TlsError::to_string))
             .chain(self.warnings.iter().map(|it| format!("warning: {it}")))
             .chain([summary])
@@ -143,13 +127,13 @@ impl Report {
             json!({ "message": problem.to_string(), "key": null, "line": null, "variable": null })
         });
         let warnings = self.warnings.iter().map(|it| json!({ "message": it }));
-        let note = |it: &UpgradeNote| json!({ "message": it.message, "key": it.key });
         json!({
             "file": self.file.to_string_lossy(),
             "ok": passes,
             "problems": Vec::from_iter(of_settings.chain(of_files)),
             "warnings": Vec::from_iter(warnings),
-            "notes": Vec::from_iter(self.notes.iter().map(note)),
+            // For upgrade steps, of which there are none. Scripts read the field.
+            "notes": [],
         })
     }
 }

@@ -1,5 +1,4 @@
-//! Real nodes whose ports are open to other hosts: the refusal, and upgrades as the changelog
-//! describes them.
+//! Real nodes whose ports are open to other hosts: the refusal, and rolling upgrades.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -17,8 +16,6 @@ use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, TestFolder, USER};
 
 const WAIVER: &str = "IGGY_NODE_INSECURE_NETWORK";
-const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
-const CONVERSION_NOTE: &str = "note: partition.default_durability";
 
 /// Lets the listeners for clients bind all addresses.
 fn open_ports(nodes: &Deployment) {
@@ -80,22 +77,13 @@ fn command(nodes: &Deployment, trust: Option<&Path>, words: &str) -> Command {
     command
 }
 
-/// Waits until the command exits 0 and prints these words, and returns its standard output.
-fn wait_told(nodes: &mut Deployment, trust: Option<&Path>, line: &str, words: &str) -> String {
-    nodes.wait(&format!("`{line}` to say {words:?}"), |nodes| {
+/// Waits until the command exits 0, and returns its standard output.
+fn wait_told(nodes: &mut Deployment, trust: Option<&Path>, line: &str) -> String {
+    nodes.wait(&format!("`{line}` to succeed"), |nodes| {
         let output = command(nodes, trust, line).output().unwrap();
         let told = String::from_utf8_lossy(&output.stdout).into_owned();
-        let is_told = output.status.success() && told.contains(words);
-        is_told.then_some(told).ok_or(text(&output))
+        output.status.success().then_some(told).ok_or(text(&output))
     })
-}
-
-#[track_caller]
-fn assert_durability(nodes: &mut Deployment, trust: Option<&Path>, topic: &str, expected: &str) {
-    let told = wait_told(nodes, trust, &format!("topic describe s {topic}"), "");
-    let line = told.lines().find(|line| line.starts_with("durability"));
-    let value = line.and_then(|line| line.split_whitespace().nth(1));
-    assert!(value.is_some_and(|it| it.starts_with(expected)), "{told}");
 }
 
 /// The numbers that are whole lines of `text`. A repeated send may have stored one twice.
@@ -103,40 +91,40 @@ fn numbers(text: &str) -> BTreeSet<u64> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Restarts one node after the other, each after `step`, under a producer and a consumer of node
-/// 0's present release. The producer counts on from `first`. Returns the next number once the
-/// cluster is at `level`, and the consumer has every line.
-fn restart_under_applications(
-    nodes: &mut Deployment,
-    trust: Option<&Path>,
-    first: u64,
-    level: u8,
-    step: impl Fn(&mut Deployment, usize),
-) -> u64 {
+/// Starts the last release, and upgrades one node after the other, under a producer and a consumer
+/// of that release. The consumer must get every line.
+fn upgrade_under_applications(nodes: &mut Deployment, trust: Option<&Path>) {
+    open_ports(nodes);
+    nodes.start_all();
+    wait_told(nodes, trust, "status");
+    wait_told(
+        nodes,
+        trust,
+        "topic create s t --if-not-exists --partitions 3",
+    );
     let mut consumer = Background::start(&mut command(nodes, trust, "consume s t --follow"));
     let mut producer = Background::start(&mut command(nodes, trust, "produce s t"));
     let (stop, stopped) = mpsc::channel::<()>();
     let mut input = producer.take_input();
     let writer = thread::spawn(move || {
-        let mut next = first;
+        let mut next = 0;
         while stopped.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
             writeln!(input, "{next}").unwrap();
             next += 1;
         }
         next
     });
-    let mut wait_served = |nodes: &mut Deployment, words: &str| {
-        wait_told(nodes, trust, "status", words);
+    let mut wait_served = |nodes: &mut Deployment| {
+        wait_told(nodes, trust, "status");
         consumer.wait_for("\n", consumer.told().lines().count() + 10);
     };
-    wait_served(nodes, "");
+    wait_served(nodes);
     for node in nodes.all() {
-        step(nodes, node);
         nodes.stop(&[node]);
+        nodes.install(node, &program_under_test());
         nodes.start(node);
-        wait_served(nodes, "");
+        wait_served(nodes);
     }
-    wait_served(nodes, &format!("feature level {level} of 6"));
 
     drop(stop);
     let next = writer.join().unwrap();
@@ -149,30 +137,8 @@ fn restart_under_applications(
             .then_some(())
             .ok_or(format!("{missing:?}"))
     });
-    assert_eq!(numbers(&wait_told(nodes, trust, "consume s t", "")), sent);
-    next
-}
-
-/// Starts the last release, upgrades it with the feature level held, and then lets the level rise.
-/// `prepare` has the steps for each node before its stop.
-fn upgrade(nodes: &mut Deployment, trust: Option<&Path>, prepare: fn(&mut Deployment, usize)) {
-    open_ports(nodes);
-    nodes.start_all();
-    wait_told(nodes, trust, "status", "");
-    let create = "topic create s t --if-not-exists --partitions 3";
-    wait_told(nodes, trust, create, "");
-    let next = restart_under_applications(nodes, trust, 0, 5, |nodes, node| {
-        prepare(nodes, node);
-        assert_ends(&check(nodes, node, &[(WAIVER, "true")]), 0, "way back");
-        nodes.set(node, HOLD, "5");
-        nodes.install(node, &program_under_test());
-    });
-    // The applications start again, since level 6 ends the HTTP tokens that 0.7.0 has issued.
-    restart_under_applications(nodes, trust, next, 6, |nodes, node| {
-        nodes.set(node, HOLD, "")
-    });
-    assert_durability(nodes, trust, "t", "replicated");
-    wait_told(nodes, trust, "topic create s new --if-not-exists", "");
+    assert_eq!(numbers(&wait_told(nodes, trust, "consume s t")), sent);
+    nodes.stop_all();
 }
 
 #[test]
@@ -182,22 +148,8 @@ fn an_open_cluster_is_upgraded_with_the_waiver() {
         program: old_program(),
         ..Setup::new(3)
     });
-    upgrade(nodes, None, |nodes, node| {
-        assert_ends(&check(nodes, node, &[]), 1, WAIVER);
-        nodes.set(node, WAIVER, "true");
-        let check = |nodes: &Deployment| check(nodes, node, &[(WAIVER, "true")]);
-        assert_ends(&check(nodes), 0, CONVERSION_NOTE);
-        nodes.configure_with(node, "[partition]\ndefault_durability = \"replicated\"\n");
-        open_ports(nodes);
-        assert!(!text(&check(nodes)).contains(CONVERSION_NOTE));
-        // The last release may restart between these steps and the upgrade.
-        nodes.stop(&[node]);
-        nodes.start(node);
-        nodes.wait_status(node);
-        assert!(nodes.log(node).contains("default_durability"), "no warning");
-    });
-    assert_durability(nodes, None, "new", "replicated");
-    nodes.stop_all();
+    nodes.set_all(WAIVER, "true");
+    upgrade_under_applications(nodes, None);
 }
 
 #[test]
@@ -217,9 +169,5 @@ fn a_cluster_with_tls_is_upgraded_without_the_waiver() {
         ),
         ..Setup::new(3)
     });
-    upgrade(nodes, Some(&own.cert), |nodes, node| {
-        assert_ends(&check(nodes, node, &[]), 0, CONVERSION_NOTE);
-    });
-    assert_durability(nodes, Some(&own.cert), "new", "persisted");
-    nodes.stop_all();
+    upgrade_under_applications(nodes, Some(&own.cert));
 }

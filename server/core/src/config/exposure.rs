@@ -49,7 +49,7 @@ pub(super) fn refusals(config: &Config) -> Vec<Refusal> {
     exposures.map(refusal).collect()
 }
 
-pub(super) fn is_beyond_loopback(address: SocketAddr) -> bool {
+fn is_beyond_loopback(address: SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
 }
 
