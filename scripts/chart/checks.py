@@ -36,6 +36,7 @@ from release import (
     FIRST_RELEASE,
     LAST_RELEASE,
     PASSWORD,
+    PLAIN_RELEASE,
     ROOT,
     SHARED_SECRET,
     Release,
@@ -308,7 +309,8 @@ def released_chart(release: Release) -> None:
 
 def last_chart(release: Release) -> None:
     """A release of the last published chart upgrades with its values, and rolls back."""
-    release.install(ENCRYPTED, "front.enabled=true", chart=chart_of(release, LAST_RELEASE))
+    chart = chart_of(release, LAST_RELEASE)
+    release.install(ENCRYPTED, "front.enabled=true", *release.waiver, chart=chart)
     release.roll_out()
     release.send_message()
     release.refuses(KEY_DIFFERS, release.upgrade, OTHERWISE_ENCRYPTED)
@@ -378,7 +380,7 @@ def serves_certificate(address: tuple[str, int], certificate: str) -> bool:
 def plain_release(release: Release) -> None:
     """An upgrade of a plain release needs the waiver, and turns on TLS only when it is told to."""
     release.waiver.clear()
-    release.install(f"env.{WAIVER_VARIABLE}=true", chart=chart_of(release, LAST_RELEASE))
+    release.install(f"env.{WAIVER_VARIABLE}=true", chart=chart_of(release, PLAIN_RELEASE))
     release.roll_out()
     release.send_message()
     init_secrets(release)

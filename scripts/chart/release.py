@@ -23,7 +23,9 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = "deploy/helm/biplane"
 # The first chart records less about a release than later ones do.
 FIRST_RELEASE = "bd87ee8"
-LAST_RELEASE = "630f348e"
+# The last chart that needs no waiver for clear text.
+PLAIN_RELEASE = "630f348e"
+LAST_RELEASE = "ec0bfc2d"
 
 PASSWORD = "root-password"
 SHARED_SECRET = "the-first-shared-secret-of-the-pods"
@@ -44,7 +46,7 @@ class Release:
         self._defaults = [f"ports.{name}={free_port()}" for name in names]
         self._defaults += [f"auth.rootPassword={PASSWORD}", f"auth.sharedSecret={SHARED_SECRET}"]
         self._defaults += ["minReadySeconds=0"]
-        # Given to this tree's chart only, since the released ones refuse it.
+        # `install` gives it to this tree's chart only, since the earlier ones refuse it.
         self.waiver = ["insecureNetwork=true"]
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         metadata = {"name": self.namespace, "labels": labels}

@@ -8,7 +8,7 @@ use super::site::{STREAM, Site, TOPICS, program, succeeds};
 use super::standby::{Follower, back_up};
 use super::standby_care::under;
 use super::tail::create_topic;
-use crate::support::server::{OLD_LEVEL, old_program, program_under_test};
+use crate::support::server::{old_program, program_under_test};
 
 /// Enough partitions for the tail log.
 const MANY: (&str, u32) = ("many", 20);
@@ -23,7 +23,7 @@ fn remove_and_write(site: &mut Site, round: u64) {
             site.purge(topic);
         }
         site.send((topic, 0), 4 + round, 100);
-        // At level 6 a cluster would log only a reference to this batch.
+        // A cluster logs only a reference to this batch.
         site.send((topic, 0), 1, 300_000);
         site.store_offset(topic, 2);
         // An earlier round has left an offset, so the other build has recorded its file.
@@ -44,8 +44,6 @@ fn remove_and_write(site: &mut Site, round: u64) {
 fn folders_go_back_and_forth_without_a_loss_or_a_false_alarm() {
     for (nodes, is_killed) in [(1, false), (1, true), (3, false), (3, true)] {
         let mut site = Site::new(nodes);
-        let level = OLD_LEVEL.to_string();
-        site.cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", &level);
         site.start();
         site.create_topics();
         create_topic(&mut site, MANY.0, MANY.1, 0);

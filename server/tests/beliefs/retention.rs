@@ -160,8 +160,6 @@ fn roll_under_retention(first_program: &Path) {
         site.cluster.start(upgraded);
         send(&mut site, 4, LARGE);
         site.cluster.wait_status(upgraded);
-        // A token of 0.7.0 ends at feature level 6.
-        site.renew_token();
         sent += 6;
         let unread = sent - 4;
         for topic in TOPICS {

@@ -230,12 +230,11 @@ fn a_cluster_with_a_copy_of_the_shared_secret_refuses_the_tokens_of_another() {
 #[test]
 #[ignore = "needs an older release: scripts/rolling-upgrade"]
 fn a_new_password_ends_the_http_tokens_of_the_last_release() {
-    let mut cluster = Deployment::new(Setup {
+    let cluster = Deployment::new(Setup {
         always_clustered: true,
         program: server::old_program(),
         ..Setup::new(1)
     });
-    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "5");
     let mut site = Site::of(cluster);
     let password = site.secret("user create ada");
     let token = site.http_token(0, "ada", &password);

@@ -12,7 +12,6 @@ use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::RawClient;
 use crate::support::raw_client::v12::DetachedSession;
 use crate::support::sdk::{connect, named};
-use crate::support::server::old_program;
 
 const OPT_OUT: &str = "accept_loss_on_crash";
 const KEY: &str = "IGGY_PARTITION_DEFAULT_DURABILITY";
@@ -198,15 +197,4 @@ fn a_copy_is_replicated_only_if_its_source_has_opted_out() {
     }
     assert_durability(&site, REPLICATED, "of-chosen");
     assert_durability(&site, PERSISTED, "of-old existing");
-}
-
-#[test]
-#[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn commands_choose_the_same_durability_on_an_older_release() {
-    let mut cluster = Deployment::new(Setup::new(1));
-    cluster.install(0, &old_program());
-    let site = Site::of(cluster);
-    create_by_commands(&site);
-    assert_durability(&site, PERSISTED, "created produced applied");
-    opt_out_by_commands(&site);
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::load::Load;
-use crate::backup::site::{STREAM, Site, assert_says, files, program, succeeds};
+use crate::backup::site::{STREAM, Site, program, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::{LIMIT, Setup};
 use crate::support::server::{old_program, program_under_test};
@@ -21,6 +21,8 @@ async fn converts(nodes: usize) {
         ..Setup::new(nodes)
     });
     (0..nodes).for_each(|node| site.cluster.install(node, &old_program()));
+    site.cluster
+        .set_all("IGGY_PARTITION_DEFAULT_DURABILITY", "replicated");
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));
     site.post_topic(&json!({ "name": TOPIC, "partitions_count": PARTITIONS }));
@@ -49,18 +51,7 @@ async fn converts(nodes: usize) {
     site.start();
     sent.assert_stored(&mut site, 2);
     site.cluster.stop_all();
-
-    let data = site.cluster.data(0);
-    succeeds(&mut program("verify", &data));
-    let before = files(&data);
-    site.cluster.install(0, &old_program());
-    site.cluster.start(0);
-    assert_eq!(site.cluster.wait_exit(0).code(), Some(1));
-    assert_says(&site.cluster.log(0), "the folder is at feature level 6");
-    let after = files(&data);
-    let paths = before.keys().chain(after.keys());
-    let changed = Vec::from_iter(paths.filter(|path| before.get(*path) != after.get(*path)));
-    assert!(changed.is_empty(), "{changed:?}");
+    succeeds(&mut program("verify", &site.cluster.data(0)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ use crate::backup::site::{STREAM, Site, assert_says, ends_with, flip, program};
 use crate::older_peer::topic_of_level_3;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::server::{OLD_LEVEL, old_program, program_under_test};
+use crate::support::server::{old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 const BUILD_LEVEL: u8 = 6;
@@ -192,37 +192,19 @@ fn go_forth_back_and_forth(variation: Variation) {
     let mut scenario = Scenario::start_on(cluster, variation);
     let mut expiring = Expiring::create(&mut scenario.cluster);
 
-    scenario.cluster.set(1, HOLD, &OLD_LEVEL.to_string());
-    roll(&mut scenario, &mut expiring, &new);
-    wait_level(&mut scenario.cluster, OLD_LEVEL);
-    roll(&mut scenario, &mut expiring, &old);
-    scenario.cluster.set(1, HOLD, "");
-    roll(&mut scenario, &mut expiring, &new);
-    wait_level(&mut scenario.cluster, BUILD_LEVEL);
-
-    scenario.cluster.stop(&[2]);
-    scenario.cluster.install(2, &old);
-    scenario.cluster.start(2);
-    assert_eq!(scenario.cluster.wait_exit(2).code(), Some(1));
-    let refusal = format!("the folder is at feature level {BUILD_LEVEL}");
-    assert_says(&scenario.cluster.log(2), &refusal);
-
-    // An older build may still join empty, and keeps that folder when it is upgraded.
-    scenario.cluster.wipe(2);
-    scenario.cluster.start(2);
-    scenario.cluster.wait_status(0);
-    let warning = format!("replica 2 runs a build of feature level {OLD_LEVEL}");
-    wait_told(&mut scenario.cluster, &[&warning]);
-    scenario.cluster.stop(&[2]);
-    scenario.cluster.install(2, &new);
-    scenario.cluster.start(2);
-    scenario.cluster.wait_status(2);
-    assert!(!scenario.cluster.log(2).contains("is an old copy"));
+    for program in [&new, &old, &new] {
+        roll(&mut scenario, &mut expiring, program);
+        wait_level(&mut scenario.cluster, BUILD_LEVEL);
+    }
     scenario.finish();
 }
 
 #[test]
 #[ignore = "needs an older release: scripts/rolling-upgrade"]
-fn a_held_upgrade_goes_back_and_then_forward_for_good() {
-    runner::run("a_held_upgrade", Varies::UnderLoad, go_forth_back_and_forth);
+fn an_upgrade_goes_back_and_forward_again() {
+    runner::run(
+        "an_upgrade_goes_back",
+        Varies::UnderLoad,
+        go_forth_back_and_forth,
+    );
 }

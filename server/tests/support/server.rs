@@ -49,7 +49,3 @@ pub(crate) fn data(folder: &Path, node: usize) -> PathBuf {
 pub(crate) fn log(folder: &Path, node: usize) -> PathBuf {
     folder.join(format!("node-{node}.log"))
 }
-
-/// The highest feature level that [`old_program`] knows.
-#[allow(dead_code, reason = "benchmarks share this module")]
-pub(crate) const OLD_LEVEL: u8 = 5;

@@ -45,7 +45,8 @@ async fn produce(
 #[ignore = "needs an older release: scripts/sdk-0.12 --long"]
 async fn an_old_folder_converts_under_idempotent_producers() {
     for nodes in [1, 3] {
-        let mut site = Site::start_with(nodes, Way::Tcp, program("BIPLANE_TEST_OLD_PROGRAM"), "");
+        let keys = "[partition]\ndefault_durability = 'replicated'\n";
+        let mut site = Site::start_with(nodes, Way::Tcp, program("BIPLANE_TEST_OLD_PROGRAM"), keys);
         let client = site.client().await;
         create_topic(&client, PARTITIONS).await;
         for partition in 0..PARTITIONS {
