@@ -26,8 +26,8 @@ impl Level {
     pub(super) const FIRST: Self = Self(1);
     /// The level of the oldest release that is supported as a peer.
     pub(super) const PREVIOUS_RELEASE: Self = Self(PREVIOUS_RELEASE_LEVEL);
-    /// The level from which a restore may skip offsets. Release 0.7.0 would try to fill that gap
-    /// for a node without offset jumps.
+    /// The level from which a restore may skip offsets. A build below it would try to fill that
+    /// gap for a node without offset jumps.
     pub(super) const RESTORE_JUMPS: Self = Self(6);
     /// The highest level that this build knows.
     pub(super) const HIGHEST_KNOWN: Self = Self(6);

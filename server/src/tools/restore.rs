@@ -56,7 +56,6 @@ use super::store::{Access, Location, StoreError};
 use super::terminal::Format;
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
-use crate::core::boot::levels;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -172,11 +171,6 @@ enum RestoreError {
         .0.display(), .1
     )]
     NoSpace(PathBuf, String),
-    #[error(
-        "--jumps needs feature level {}, and node.feature_level_max is lower",
-        levels::RESTORE_JUMPS
-    )]
-    JumpsAboveLevel,
     #[error("{0}. The standby stops, and keeps what it has")]
     Stopped(Box<RestoreError>),
 }
@@ -191,14 +185,6 @@ struct Node {
     data: PathBuf,
     /// How the command reports on this node.
     format: Format,
-}
-
-impl Node {
-    /// Whether `node.feature_level_max` lets the folder have this feature level.
-    fn allows_level(&self, level: u8) -> bool {
-        let level_max = self.config.node.feature_level_max;
-        level_max.is_none_or(|level_max| level_max >= level)
-    }
 }
 
 impl RestoreError {
@@ -265,7 +251,6 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         State::Taken => return Err(RestoreError::NotEmpty(node.data)),
         _ => target::read_record(&node.data)?,
     };
-    jumps::check_level(&node, args)?;
     match record.whole.filter(|_| record.is_followed) {
         Some(complete) => local_finish::finish(&node, &location, complete, args),
         None => from_source(&node, &location, args),
@@ -449,7 +434,7 @@ fn copy_and_finish(
     let finished = standby
         .round(node, source, Run::Finish(&mut accept), progress)
         .and_then(|outcome| {
-            let jumps = Jumps::of(node, source, &left_out, args);
+            let jumps = Jumps::of(source, &left_out, args);
             let written = finish::finish(&standby, node, source, outcome.contents, jumps.count)?;
             Ok((outcome.copied_bytes, jumps, written))
         });

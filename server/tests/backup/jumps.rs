@@ -10,9 +10,7 @@ use iggy::prelude::IggyConsumer;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::site::{
-    RESTORED, STREAM, Site, TOPICS, assert_says, ends_with, messages, program, succeeds,
-};
+use super::site::{RESTORED, STREAM, Site, TOPICS, assert_says, messages, program, succeeds};
 use super::standby::{Follower, back_up, finish, limit_size, wait_for_removal};
 use crate::support::deployment::LIMIT;
 use crate::support::ways::{Entry, Transport};
@@ -157,23 +155,17 @@ fn only_a_source_that_may_lack_messages_jumps_unless_a_flag_says_otherwise() {
 }
 
 #[test]
-fn a_jump_needs_level_6() {
+fn only_a_jump_stores_level_6() {
     let site = backed_up();
     let backup = site.path("backup");
-    let [free, held] = [1, 1].map(Site::new);
+    let [jumped, continued] = [1, 1].map(Site::new);
     let level = |site: &Site| fs::read_to_string(site.cluster.data(0).join("roster.level"));
-    assert_says(&succeeds(&mut free.restore(0, &backup)), "1099511627776");
-    assert_says(&level(&free).unwrap(), r#""level":6"#);
+    assert_says(&succeeds(&mut jumped.restore(0, &backup)), "1099511627776");
+    assert_says(&level(&jumped).unwrap(), r#""level":6"#);
 
-    let restore = |flags: &[&str]| {
-        let mut restore = held.restore(0, &backup);
-        restore.args(flags).env("IGGY_NODE_FEATURE_LEVEL_MAX", "5");
-        restore
-    };
-    let told = ends_with(1, &mut restore(&["--jumps", "1"]));
-    assert_says(&told, "needs feature level 6");
-    assert_says(&succeeds(&mut restore(&[])), "restart every consumer");
-    assert!(level(&held).is_err());
+    let told = succeeds(continued.restore(0, &backup).args(["--jumps", "0"]));
+    assert_says(&told, "restart every consumer");
+    assert!(level(&continued).is_err());
 }
 
 #[test]

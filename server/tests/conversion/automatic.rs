@@ -11,7 +11,7 @@ use crate::support::dev_cluster::text;
 
 const DELAY: &str = "IGGY_PARTITION_CONVERSION_DELAY";
 const DEFAULT: &str = "IGGY_PARTITION_DEFAULT_DURABILITY";
-const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+const HOLD: &str = "BIPLANE_TEST_LEVEL_MAX";
 const WARNING: &str = "conversion_scheduled";
 /// Several times what a conversion with a delay of 1 s takes to begin.
 const LONG_ENOUGH: Duration = Duration::from_secs(4);

@@ -18,7 +18,8 @@ use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::server::{old_program, program_under_test};
 
-const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+/// Acts as `node.feature_level_max`, which takes no level below this build's.
+const HOLD: &str = "BIPLANE_TEST_LEVEL_MAX";
 const BUILD_LEVEL: u8 = 6;
 
 /// Waits until `biplane status` at the first node that runs says all of this.
@@ -113,14 +114,15 @@ fn the_key_of_a_node_holds_the_level_while_that_node_is_down() {
 
 #[test]
 fn a_level_below_that_of_the_previous_release_cannot_be_held() {
-    const STEP: &str = "upgrade all nodes to 0.7.0 first";
+    const KEY: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
+    const STEP: &str = "all nodes on 0.8.0 first";
     let mut cluster = Deployment::new(Setup::new(1));
     let mut check = Command::new(program_under_test());
     check.args(["config", "check"]).env_clear();
     check.arg(cluster.folder().join("node-0.toml"));
-    ends_with(0, check.env(HOLD, "5"));
-    assert_says(&ends_with(1, check.env(HOLD, "4")), STEP);
-    cluster.set(0, HOLD, "4");
+    ends_with(0, check.env(KEY, "6"));
+    assert_says(&ends_with(1, check.env(KEY, "5")), STEP);
+    cluster.set(0, KEY, "5");
     cluster.start(0);
     assert_eq!(cluster.wait_exit(0).code(), Some(1));
     assert_says(&cluster.log(0), STEP);

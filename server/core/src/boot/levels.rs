@@ -11,9 +11,6 @@ use crate::level::{FILE, Level, LevelRecord};
 /// The file that an error of [`check`] names.
 pub const RECORD_FILE: &str = FILE;
 
-/// The level that a folder needs in which a restore has skipped offsets.
-pub const RESTORE_JUMPS: u8 = Level::RESTORE_JUMPS.0;
-
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub fn check(view: &dyn DiskView) -> Result<(), FileError> {
     let stored = LevelRecord::read(view).unwrap_or_default().level;
@@ -40,7 +37,7 @@ pub(super) fn record_new_folder(folder: &mut dyn Folder, nodes: u8) -> Result<()
 }
 
 /// Returns the content of [`RECORD_FILE`] for a folder in which a restore has skipped offsets. It
-/// is the record with which a first start would begin, at a level that release 0.7.0 refuses.
+/// is the record with which a first start would begin, at a level that allows such jumps.
 pub fn record_of_restore(nodes: u8) -> String {
     let mut record = match nodes {
         1 => LevelRecord::default(),

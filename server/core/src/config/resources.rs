@@ -6,8 +6,8 @@ use super::problem::Problems;
 /// Smallest memory budget, in bytes.
 pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
 
-/// The feature level of 0.7.0, the oldest release that a node can run beside or go back to.
-pub(crate) const PREVIOUS_RELEASE_LEVEL: u8 = 5;
+/// The feature level of 0.8.0, the oldest release that a node can run beside or go back to.
+pub(crate) const PREVIOUS_RELEASE_LEVEL: u8 = 6;
 
 pub(super) fn validate(config: &Config, problems: &mut Problems) {
     let node = &config.node;
@@ -22,9 +22,9 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
         node.feature_level_max
             .is_none_or(|level| level >= PREVIOUS_RELEASE_LEVEL),
         "node.feature_level_max",
-        "must be at least 5, because a rolling upgrade and the way back need 0.7.0 at that level: \
-         upgrade all nodes to 0.7.0 first and restart them on it with the key at 5, or remove the \
-         key and stop all nodes before the upgrade",
+        "must be at least 6, because a rolling upgrade and the way back need 0.8.0 at that level: \
+         remove the key, and either upgrade and restart all nodes on 0.8.0 first, or stop all \
+         nodes before the upgrade",
     );
 }
 
@@ -48,7 +48,7 @@ mod tests {
         for line in [
             "memory_budget = \"63 MiB\"",
             "connections_max = 0",
-            "feature_level_max = 4",
+            "feature_level_max = 5",
             "login_timeout = \"0s\"",
         ] {
             let error = node(line).unwrap_err().to_string();

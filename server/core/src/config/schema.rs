@@ -362,7 +362,7 @@ const CORE: &[Key] = &[
         Kind::Whole(255),
         "",
         "holds the cluster's feature level, so that nodes can go back to the previous release; at \
-         least 5; unset: the level rises once all nodes are upgraded",
+         least 6; unset: the level rises once all nodes are upgraded",
     ),
     key(
         "message_bus.max_batch",

@@ -517,8 +517,8 @@ fn mesh_config(
     }
 }
 
-/// Reads the test switch that holds the feature level below 5. Tests then see a node as it is
-/// beside Apache Iggy. The switch does not exist in a release build.
+/// Reads the test switch that holds the feature level below 6. Tests then see a node as it is
+/// beside Apache Iggy, or on an old folder. The switch does not exist in a release build.
 fn test_level_max() -> Option<u8> {
     let level = std::env::var("BIPLANE_TEST_LEVEL_MAX").ok()?;
     level.parse().ok().filter(|_| cfg!(debug_assertions))

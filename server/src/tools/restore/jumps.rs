@@ -4,8 +4,7 @@
 //! All nodes must decide alike. The ends of the partitions are part of the folder's origin, so
 //! nodes that have decided differently refuse each other.
 
-use super::{Node, RestoreArgs, RestoreError};
-use crate::core::boot::levels;
+use super::RestoreArgs;
 use crate::tools::source::{Finding, Origin, Severity, Source};
 
 /// The limit of `--jumps`. A checkpoint of `topic copy` has room for twice as many.
@@ -22,30 +21,16 @@ pub(super) struct Jumps {
 
 impl Jumps {
     /// `left_out` is the damage that the operator has accepted.
-    pub(super) fn of(
-        node: &Node,
-        source: &Source<'_>,
-        left_out: &[Finding],
-        args: &RestoreArgs,
-    ) -> Self {
+    pub(super) fn of(source: &Source<'_>, left_out: &[Finding], args: &RestoreArgs) -> Self {
         let has_all = match source.origin {
             // Only some nodes may know that the freeze was undone, but all get the same flags.
             Origin::Backup { .. } => source.is_final() && !args.accept_loss,
             Origin::Node { is_final, .. } => is_final,
         };
         let is_lossless = has_all && left_out.iter().all(|it| it.severity != Severity::Tail);
-        let default = !is_lossless && node.allows_level(levels::RESTORE_JUMPS);
         Self {
-            count: args.jumps.unwrap_or(default.into()),
+            count: args.jumps.unwrap_or((!is_lossless).into()),
             is_lossless,
         }
     }
-}
-
-/// Refuses a `--jumps` with which the node could not keep to its `node.feature_level_max`.
-pub(super) fn check_level(node: &Node, args: &RestoreArgs) -> Result<(), RestoreError> {
-    if args.jumps > Some(0) && !node.allows_level(levels::RESTORE_JUMPS) {
-        return Err(RestoreError::JumpsAboveLevel);
-    }
-    Ok(())
 }

@@ -11,7 +11,6 @@ use super::jumps::Jumps;
 use super::record::Record;
 use super::segmentation::SegmentRecord;
 use super::{Node, keys};
-use crate::core::boot::levels;
 use crate::tools::archive::generations::Generation;
 use crate::tools::files::FileError;
 use crate::tools::source::{Finding, Origin, Severity, Source};
@@ -140,15 +139,9 @@ impl Report<'_> {
         if is_lossless {
             return format!("New messages continue the offsets of the source. {again}");
         }
-        let cause = if self.node.allows_level(levels::RESTORE_JUMPS) {
-            "--jumps is 0".to_owned()
-        } else {
-            format!("node.feature_level_max is below {}", levels::RESTORE_JUMPS)
-        };
-        format!(
-            "The offsets of lost messages may be given out again, because {cause}. So restart \
-             every consumer that has read beyond the source, before producers send."
-        )
+        "The offsets of lost messages may be given out again, because --jumps is 0. So restart \
+         every consumer that has read beyond the source, before producers send."
+            .to_owned()
     }
 
     fn next_steps(&self) -> Vec<String> {

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use super::scene::{CAUGHT_UP, assert_copied, messages, position, send, send_to_all, site_with};
+use super::scene::{CAUGHT_UP, assert_copied, messages, position, send, send_to_all};
 use crate::commands::site::Site;
 use crate::support::background::Background;
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::wait_until;
 
@@ -47,7 +47,9 @@ fn new_messages_partitions_and_positions_arrive_and_a_member_keeps_its_position(
 #[ignore = "slow: scripts/test-thorough"]
 fn a_copy_that_follows_stops_when_either_topic_is_disturbed() {
     // At this level a purge restarts the offsets in spite of the copy's own, as in Apache Iggy.
-    let site = site_with("[node]\nfeature_level_max = 5");
+    let mut cluster = Deployment::new(Setup::new(1));
+    cluster.set_all("BIPLANE_TEST_LEVEL_MAX", "5");
+    let site = Site::of(cluster);
     let run = |words: &str| drop(site.run(&format!("{words} --yes")));
     let purge = || {
         run("topic purge s t");
