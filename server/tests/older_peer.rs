@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use biplane_wire::request::CreateStream;
 use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, ReplicaId};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::backup::Status;
 use self::node::{OlderPeer, State};
@@ -81,23 +81,26 @@ fn start(site: &mut Site, durability: &str) -> OlderPeer {
     peer
 }
 
-/// The request for a topic that a cluster refuses below feature level 3.
-pub(crate) fn topic_of_level_3() -> Value {
-    json!({ "name": "fixed", "partitions_count": 1, "partition_resize_policy": "fixed" })
-}
-
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn beside_a_peer_of_0_6_0_a_node_says_what_to_do_and_keeps_the_features_of_that_release() {
+fn a_node_says_what_to_do_about_a_peer_of_0_7_0_and_does_not_replicate_with_it() {
     let mut site = Site::new(3);
-    let _peer = replace_last(&mut site, State::reporting(4));
+    let _peer = replace_last(&mut site, State::reporting(5));
     let log = site.cluster.wait("the warning", |cluster| {
         let log = cluster.log(0);
-        let is_warned = log.contains("replica 2 runs Biplane 0.6.0 or older");
+        let is_warned = log.contains("replica 2 runs Biplane 0.7.0 or older");
         is_warned.then(|| log.clone()).ok_or(log)
     });
-    assert_says(&log, "or upgrade all nodes to 0.7.0 first");
-    site.post_topic(&topic_of_level_3());
+    assert_says(&log, "or upgrade all nodes to 0.8.0 first");
+    site.post_topic(&json!({ "name": PLACE.0, "partitions_count": 1 }));
+    site.send(PLACE, 1, 10);
+    // The peer would acknowledge this send.
+    let mut client = site.cluster.raw(0);
+    client.set_patience(Duration::from_secs(3));
+    site.cluster.kill(&[1]);
+    client.next_request();
+    let batch = send_body(STREAM, PLACE.0, PLACE.1, 9, b"x");
+    client.write(Operation::SendMessages, &batch).unwrap_err();
 }
 
 fn asks_for_the_state_after_missing(batches: usize, bytes: usize, budget: &str) {

@@ -159,7 +159,7 @@ pub enum Coordination {
     },
 }
 
-/// The features that Apache Iggy or the previous release would misread. A host turns one off only
+/// The features that Apache Iggy or an earlier release would misread. A host turns one off only
 /// while it may have such a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -196,13 +196,13 @@ pub struct Features {
     pub compression: bool,
     /// A `persisted` log accepts batches up to
     /// [`message_bytes_max`](crate::Limits::message_bytes_max). Otherwise it refuses those above
-    /// 64 MiB, which a backup of 0.7.0 or Apache Iggy could not log.
+    /// 64 MiB, which a backup of Apache Iggy could not log.
     pub large_prepares: bool,
     /// A purge keeps the numbering of a log in which a consumer offset is stored, and so does every
-    /// later purge of that log. Otherwise offsets restart at 0, as they would on a backup of 0.7.0.
+    /// later purge of that log. Otherwise offsets restart at 0, as they would on an older backup.
     pub kept_numbering: bool,
     /// A replica with a prepare log writes a large batch only to its segment, and logs a reference
-    /// to it, which 0.7.0 cannot read. Otherwise it writes the batch to both.
+    /// to it, which older builds misread. Otherwise it writes the batch to both.
     pub placed_batches: bool,
     /// The peers that run a release without [conversions](crate::Log::converts). None begins beside
     /// them, and they neither vote nor lead in a converted log.

@@ -246,7 +246,7 @@ fn reported_keys(config: &Config) -> Settings {
             .into(),
         level_max: config.node.feature_level_max.map(Level),
         compresses: partition.compress,
-        persists: Some(config.partition.durability_of_new_topics() == Durability::Persisted),
+        persists: config.partition.durability_of_new_topics() == Durability::Persisted,
         ..Settings::default()
     }
 }

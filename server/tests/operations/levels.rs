@@ -13,7 +13,6 @@ use super::scenario::Scenario;
 use super::upgrade::unpack;
 use super::variation::{Variation, Varies};
 use crate::backup::site::{STREAM, Site, assert_says, ends_with, flip, program};
-use crate::older_peer::topic_of_level_3;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::server::{old_program, program_under_test};
@@ -137,7 +136,10 @@ fn old_folders_keep_the_features_of_their_level_while_a_node_is_missing() {
     wait_level(&mut site.cluster, 4);
     site.renew_token();
     site.call("POST", "/streams", json!({ "name": STREAM }));
-    site.post_topic(&topic_of_level_3());
+    // A cluster refuses this topic below level 3.
+    site.post_topic(&json!({
+        "name": "fixed", "partitions_count": 1, "partition_resize_policy": "fixed",
+    }));
 }
 
 #[test]

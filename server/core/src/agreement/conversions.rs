@@ -93,7 +93,7 @@ fn measure(planes: Planes<'_>, stream: &Stream, topic: &Topic) -> TopicProgress 
 fn has_opted_out(peers: &Peers) -> bool {
     let of_peers = peers.iter().filter_map(|peer| peer.report.as_ref());
     let mut all = of_peers.chain([peers.own_report()]);
-    all.any(|report| report.settings.persists == Some(false))
+    all.any(|report| !report.settings.persists)
 }
 
 /// Returns every node with its current status, this one first.

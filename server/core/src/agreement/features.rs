@@ -76,27 +76,19 @@ fn count_heard(peers: &Peers) -> u8 {
     peers.matching(|peer| peer.current_report().is_some()).len() + 1
 }
 
-/// Returns a warning for each linked peer that runs a release before 0.7.0. Such a peer only turns
-/// off the features above its level, like any older build, but nothing tests that combination.
-fn unsupported_releases(peers: &Peers) -> impl Iterator<Item = OperatorWarning> {
-    let reported = peers
-        .iter()
-        .filter(|peer| peer.is_linked() && !peer.is_history_unknown());
-    reported.filter_map(|peer| {
-        let build = peer.any_report()?.build_level();
-        (build < Level::PREVIOUS_RELEASE).then(|| OperatorWarning {
-            is_serious: true,
-            ..OperatorWarning::new(
-                "unsupported_release",
-                format!(
-                    "replica {} runs Biplane 0.6.0 or older (feature level {build}), which is not \
-                     supported beside this release",
-                    peer.id
-                ),
-                "stop all nodes and start them on this release, or upgrade all nodes to 0.7.0 \
-                 first",
-            )
-        })
+/// Returns the warning about a peer that runs a release before the previous one.
+fn unsupported_release(peer: &Peer) -> Option<OperatorWarning> {
+    peer.is_unsupported().then(|| OperatorWarning {
+        is_serious: true,
+        ..OperatorWarning::new(
+            "unsupported_release",
+            format!(
+                "replica {} runs Biplane 0.7.0 or older, with which this release does not \
+                 replicate",
+                peer.id
+            ),
+            "stop all nodes and start them on this release, or upgrade all nodes to 0.8.0 first",
+        )
     })
 }
 
@@ -137,7 +129,7 @@ impl Features {
     /// Returns whether the process at the other end of the link to `peer` has the feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
         let level = feature.name_and_requirement().1.build_level();
-        peer.support(|report| report.build_level() >= level)
+        peer.support(|report| report.knows_level >= level)
     }
 
     pub(super) fn record(&self) -> &LevelRecord {
@@ -233,7 +225,7 @@ impl Features {
         // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
-                self.record.record_build(peer.id, report.build_level());
+                self.record.record_build(peer.id, report.knows_level);
             } else if peer.is_older() {
                 self.record.merge(&without_record, nodes);
                 self.record.record_build(peer.id, Level(0));
@@ -272,8 +264,8 @@ impl Features {
     /// unless its last report had a cap.
     fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
         match peer.current_report() {
-            Some(report) if report.build_level() < Level::HIGHEST_KNOWN => Some(
-                Obstacle::of_older_build(report.build_level(), report.settings.level_max),
+            Some(report) if report.knows_level < Level::HIGHEST_KNOWN => Some(
+                Obstacle::of_older_build(report.knows_level, report.settings.level_max),
             ),
             None if peer.is_older() => Some(Obstacle::OlderBuild(Level(0))),
             None if peer.is_linked() || self.record.may_have_joined(peer.id) => {
@@ -292,11 +284,7 @@ impl Features {
                 let older = self.record.builds().find(|(_, build)| *build < level);
                 (older.map(|(node, _)| node), self.level() >= level)
             }
-            Requirement::Roster => (
-                None,
-                peers.with_report(|report| report.build_level() >= Level::FIRST)
-                    == peers.matching(|_| true),
-            ),
+            Requirement::Roster => (None, peers.iter().all(|peer| peer.report.is_some())),
             Requirement::Majority => (
                 having(Support::Lacking).iter().next(),
                 // This node has the feature too, so a tie among the peers is a majority.
@@ -355,7 +343,7 @@ impl Features {
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let level = self.level();
         let mut warnings = Vec::from_iter(self.compression_warning(peers));
-        warnings.extend(unsupported_releases(peers));
+        warnings.extend(peers.iter().filter_map(unsupported_release));
         if let FeatureGate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
             let message =
                 format!("replica {peer} does not serve client protocol 0.12, so no node does");

@@ -28,7 +28,7 @@ use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica};
 use tracing::info;
 
-use self::claim::{HISTORY_LEVEL, HistoryClaim};
+use self::claim::HistoryClaim;
 use self::partition_folders::PartitionFolders;
 use self::relation::{FolderState, LocalContext, PeerData};
 pub(super) use self::stale_folder::{OldCopyAction, OldCopyCheck};
@@ -417,8 +417,8 @@ pub(super) fn warning(peers: &Peers) -> Option<OperatorWarning> {
     warning::foreign_peers(peers)
 }
 
-/// Returns the last reports of the peers that have data and whose builds record its history.
+/// Returns the last reports of the peers that have data.
 fn reports_with_data(peers: &Peers) -> impl Iterator<Item = &Report> {
     let reports = peers.iter().filter_map(Peer::any_report);
-    reports.filter(|report| report.condition.has_data && report.build_level() >= HISTORY_LEVEL)
+    reports.filter(|report| report.condition.has_data)
 }

@@ -57,8 +57,6 @@ impl Peers {
             query: PeerQuery::new(boot),
             own: Report {
                 boot,
-                serves_v12: true,
-                has_barriers: true,
                 knows_level: Level::HIGHEST_KNOWN,
                 settings,
                 ..Report::default()
@@ -192,7 +190,7 @@ impl Peers {
     /// Sets the history. The origin, the id and the Paxos ballot, by which the nodes choose the id,
     /// are reported at once. The figures that only operators read wait for the next regular report.
     pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
-        let before = self.own.lineage.replace(status).unwrap_or_default();
+        let before = std::mem::replace(&mut self.own.lineage, status);
         if self.own.origin != *origin
             || (before.confirmed, before.ballot) != (status.confirmed, status.ballot)
         {
@@ -333,6 +331,11 @@ impl Peers {
                 let Some(report) = Report::of_frame(it).filter(is_later) else {
                     return true;
                 };
+                if report.knows_level < Level::PREVIOUS_RELEASE {
+                    peer.forget_reports();
+                    peer.kind = PeerKind::Unsupported;
+                    return true;
+                }
                 let asked = |it: &Report| (it.boot, it.condition.round);
                 // Reply at once to the first report on a link: the peer uses the link only once it
                 // has a report, and may have dropped an earlier one. A leaving peer raises a
@@ -357,9 +360,7 @@ impl Peers {
                 None => return false,
                 Some(answer) if answer.takes_reports => PeerKind::Reporting,
                 Some(answer) => {
-                    peer.report = None;
-                    peer.foreign_report = None;
-                    peer.is_fresh = false;
+                    peer.forget_reports();
                     PeerKind::Older {
                         has_data: answer.commit_max.0 > 0,
                     }
@@ -403,7 +404,7 @@ impl Peers {
         {
             peer.due = now.tick + self.interval;
             let frame = match peer.kind {
-                PeerKind::Older { .. } => continue,
+                PeerKind::Older { .. } | PeerKind::Unsupported => continue,
                 PeerKind::Unknown => self.query.request(config),
                 PeerKind::Reporting => {
                     self.own.serial += 1;

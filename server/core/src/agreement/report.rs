@@ -30,11 +30,9 @@ use crate::used_keys::UsedKeys;
 /// The size in bytes above which a received report is dropped.
 const BODY_MAX: usize = 16 << 10;
 
-/// The version in the header of the reports that this node sends. Builds that know no histories
-/// drop it, so a report of another history cannot make them take their folder for an old copy.
+/// The version in the header of the reports that this node sends. A lower one has the same body,
+/// and is read only to recognize an unsupported release.
 const VERSION: u32 = 2;
-/// The other version that release 0.7.0 sends. It has the same body.
-const PREVIOUS_VERSION: u32 = 1;
 
 /// The settings that a node was started with. All but `level_max` should be equal on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,9 +58,8 @@ pub(crate) struct Settings {
     /// The setting `partition.compress`.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) compresses: bool,
-    /// Whether `partition.default_durability` is `persisted`; `None` from a build without that key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) persists: Option<bool>,
+    /// Whether `partition.default_durability` is `persisted`.
+    pub(crate) persists: bool,
 }
 
 impl Settings {
@@ -168,23 +165,15 @@ pub(super) struct Report {
     /// The sender's own wall clock, not corrected by those of its peers, in microseconds since the
     /// Unix epoch.
     pub(super) clock: u64,
-    /// Always set, because release 0.7.0 would otherwise refuse logins of client protocol 0.12.
-    pub(super) serves_v12: bool,
-    /// Always set, because release 0.7.0 would otherwise send no [barriers](super::incarnations).
-    pub(super) has_barriers: bool,
-    /// Set by a build of level 1, which reports no `knows_level`.
-    #[serde(skip_serializing)]
-    pub(super) knows_jumps: bool,
-    /// The feature level of the sender's build. Read it through [`Report::build_level`].
+    /// The highest feature level that the sender's build knows.
     pub(super) knows_level: Level,
     /// The sender's level record.
     pub(super) levels: Option<LevelRecord>,
     /// The restore that the sender's data descends from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
-    /// The id of the sender's history, and when it began; `None` from a build that knows no
-    /// histories.
-    pub(super) lineage: Option<HistoryStatus>,
+    /// The id of the sender's history, and when it began.
+    pub(super) lineage: HistoryStatus,
     /// The sender's part in the last freeze; `None` if it knows of none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<FreezeStatus>,
@@ -207,14 +196,9 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Returns the highest feature level that the sender's build knows.
-    pub(super) fn build_level(&self) -> Level {
-        self.knows_level.max(Level(self.knows_jumps.into()))
-    }
-
     /// Returns the sender's history id, once that is confirmed.
     pub(super) fn confirmed(&self) -> Option<ConfirmedId> {
-        self.lineage?.confirmed
+        self.lineage.confirmed
     }
 
     /// Returns what names the sender's history: its confirmed id, and a hash of the restored data
@@ -237,7 +221,7 @@ impl Report {
     /// Decodes a report. Returns `None` if it is damaged, too large, or of an unknown version.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
-        let is_known = [VERSION, PREVIOUS_VERSION].contains(&header.artifact());
+        let is_known = header.artifact() <= VERSION;
         let is_intact = is_known && body.len() <= BODY_MAX && header.offset() == xxh3(body);
         is_intact.then(|| serde_json::from_slice(body).ok())?
     }
@@ -249,7 +233,7 @@ mod tests {
 
     fn frame(body: &str, checksum: u64) -> Typed<StateChunkHeader> {
         let mut header = StateChunkHeader::new(biplane_wire::Command::StateChunk);
-        header.set_artifact(PREVIOUS_VERSION);
+        header.set_artifact(VERSION);
         header.set_offset(checksum);
         Typed::decode(Message::sealed(header, body.as_bytes())).unwrap()
     }

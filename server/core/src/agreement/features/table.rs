@@ -2,7 +2,7 @@
 //! requirement that the cluster must meet before a node uses it. That lets a cluster be upgraded
 //! node by node.
 //!
-//! Levels 1 to 4 stay distinct, because the folders of an earlier release open at their level, and
+//! Levels 1 to 5 stay distinct, because the folders of an earlier release open at their level, and
 //! keep its features until every node has reported.
 //!
 //! docs/protocol/features.md has the same table, and says what happens without each feature.
@@ -41,16 +41,15 @@ pub(crate) enum Feature {
     SharedCommits,
     /// A node may store segments as zstd files.
     Compression,
-    /// A `persisted` topic accepts batches above 64 MiB, which a backup of 0.7.0 could not log.
+    /// A `persisted` topic accepts batches above 64 MiB, which an older backup could not log.
     LargePrepares,
-    /// A purge keeps the numbering of a partition with consumers. A backup of 0.7.0 would restart
-    /// it.
+    /// A purge keeps the numbering of a partition with consumers. An older backup would restart it.
     KeptNumbering,
-    /// A prepare log may refer to a batch in a segment, which 0.7.0 would take for a prepare.
+    /// A prepare log may refer to a batch in a segment, which older builds take for a prepare.
     PlacedBatches,
-    /// An HTTP token must name its cluster, which the tokens of 0.7.0 do not.
+    /// An HTTP token must name its cluster, which the tokens of Apache Iggy do not.
     NamedTokens,
-    /// A `replicated` topic can convert to `persisted`. 0.7.0 would ignore its prepare logs.
+    /// A `replicated` topic can convert to `persisted`. Older builds ignore its prepare logs.
     Conversions,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,

@@ -39,8 +39,7 @@ impl HistoryClaim {
         }
     }
 
-    /// Returns the claim of a report's sender, or `None` for a build below [`HISTORY_LEVEL`], which
-    /// reports no level record (`levels`).
+    /// Returns the claim of a report's sender, or `None` if it reports no level record.
     pub(super) fn of_report(report: &Report) -> Option<Self> {
         Some(Self::new(report.history(), report.levels.as_ref()?))
     }

@@ -35,12 +35,8 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
         let agreeing = reports.filter(|report| report.settings.nodes == nodes && predicate(report));
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
-    let ballot = |report: &Report| report.lineage?.ballot;
-    // A report without a history has no ballot. It counts for proposing, because the operator's
-    // commands need an identity in any case, but not for confirming.
-    let is_in_view = |report: &Report| {
-        report.lineage.is_none() || ballot(report).is_some_and(|theirs| theirs.view == own.view)
-    };
+    let ballot = |report: &Report| report.lineage.ballot;
+    let is_in_view = |report: &Report| ballot(report).is_some_and(|theirs| theirs.view == own.view);
     if !is_majority(&is_in_view) {
         return None;
     }

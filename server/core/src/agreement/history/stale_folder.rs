@@ -167,8 +167,7 @@ impl OldCopyCheck {
             if let Some(report) = peer.same_history_report() {
                 self.counters.merge(peer.id, &report.counters, nodes);
             }
-            let build = peer.same_history_report().map(Report::build_level);
-            if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
+            if peer.is_older() {
                 // The peer runs a build without counters, so its last counter stops being current.
                 self.counters.record_build_without_counters(peer.id);
             }

@@ -3,7 +3,6 @@
 //! Only the operator can tell which side has the right data folders. So the text describes each
 //! side by its origin, its age and its number of streams.
 
-use super::claim::HISTORY_LEVEL;
 use crate::agreement::peers::{Peer, Peers};
 use crate::agreement::report::{Origin, Report};
 use crate::monitor::OperatorWarning;
@@ -19,10 +18,8 @@ pub(super) fn foreign_peers(peers: &Peers) -> Option<OperatorWarning> {
         .iter()
         .filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
     let of_peer = |peer: &Peer| match peer.any_report() {
-        Some(report) if report.build_level() >= HISTORY_LEVEL => {
-            format!("replica {} {}", peer.id, describe(report))
-        }
-        _ => format!("replica {} has the data of an older build", peer.id),
+        Some(report) => format!("replica {} {}", peer.id, describe(report)),
+        None => format!("replica {} has the data of an older build", peer.id),
     };
     let foreign: Vec<String> = foreign.map(of_peer).collect();
     (!foreign.is_empty()).then(|| {
@@ -49,9 +46,7 @@ fn describe(report: &Report) -> String {
     };
     // Until a majority has `confirmed` the id, only the creation time of the oldest stream bounds
     // the age.
-    let Some(status) = report.lineage else {
-        return format!("{origin}, and runs an older build");
-    };
+    let status = report.lineage;
     let age = |time: u64| span(report.clock.saturating_sub(time) / 1_000_000);
     let history = match (status.confirmed, status.oldest_stream_at) {
         (Some(known), _) => format!("history {:016x}, {} old", known.id, age(known.began_at)),

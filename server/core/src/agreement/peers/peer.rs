@@ -26,6 +26,9 @@ pub(super) enum PeerKind {
     Older { has_data: bool },
     /// It sends and accepts reports.
     Reporting,
+    /// It has reported a release before the previous one. Its reports are dropped, so its history
+    /// stays unknown, and it stays blocked.
+    Unsupported,
 }
 
 /// Whether the process at the other end of a link has a feature.
@@ -108,6 +111,12 @@ impl Peer {
         }
     }
 
+    pub(super) fn forget_reports(&mut self) {
+        self.report = None;
+        self.foreign_report = None;
+        self.is_fresh = false;
+    }
+
     /// Returns the peer's condition, if its last report is fresh.
     pub(in crate::agreement) fn condition(&self) -> Option<Condition> {
         let report = self.report.as_ref().filter(|_| self.is_fresh);
@@ -168,6 +177,10 @@ impl Peer {
     /// Whether the peer is linked, is not foreign, and sends no reports, as Apache Iggy does.
     pub(in crate::agreement) fn is_older(&self) -> bool {
         self.is_linked && !self.is_foreign() && self.sends_no_reports()
+    }
+
+    pub(in crate::agreement) fn is_unsupported(&self) -> bool {
+        self.kind == PeerKind::Unsupported
     }
 
     pub(in crate::agreement) fn is_foreign(&self) -> bool {

@@ -164,8 +164,7 @@ impl SettingsComparison {
             peers.with_report(differs).minus(absent),
             "give all nodes the same value: a node without it needs more disk space than its peers",
         ));
-        let own = peers.settings().persists;
-        let differs = |it: &Report| it.settings.persists.is_some() && it.settings.persists != own;
+        let differs = |it: &Report| it.settings.persists != peers.settings().persists;
         found.extend(notice(
             "partition.default_durability",
             peers.with_report(differs).minus(absent),
