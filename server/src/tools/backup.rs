@@ -71,8 +71,7 @@ pub(super) struct BackupArgs {
     /// or purge. Later runs keep the choice
     #[arg(long, value_name = "N", value_parser = Keep::parse)]
     keep: Option<Keep>,
-    /// Compress new files of messages with zstd, in this run and in later ones. Releases before
-    /// 0.7.0 cannot read the backup then
+    /// Compress new files of messages with zstd, in this run and in later ones
     #[arg(long)]
     compress: bool,
     /// Stop compressing new files, in this run and in later ones. Compressed files stay as they are

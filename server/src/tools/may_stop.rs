@@ -333,11 +333,11 @@ fn check_settings(
     data: &Path,
 ) -> (Vec<String>, Vec<String>) {
     let text = std::fs::read_to_string(running_file(edited, data)).unwrap_or_default();
-    let running = running.map(|config| (config, text.as_str()));
+    let running = running.map(|_| text.as_str());
     let (mut refused, mut unchecked) = (Vec::new(), Vec::new());
     for refusal in edited.refusals() {
         let problem = &refusal.problem;
-        match refusal.hidden_variable(edited, running, own) {
+        match refusal.hidden_variable(running, own) {
             None => refused.push(problem.to_string()),
             Some(name) => unchecked.push(format!(
                 "whether the node has a variable such as {name}, which this command lacks. \

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::foreign::variable_of;
 use super::problem::{Place, Problem, Problems};
-use super::{Config, ConfigError, Variables, environment, exposure, layers};
+use super::{Config, ConfigError, Variables, environment, exposure};
 
 const COMMENT: &str = "# Settings from variables:";
 
@@ -88,24 +88,14 @@ pub fn comment(variables: &Variables) -> String {
 
 impl Refusal {
     /// Returns a variable that would lift this refusal of `edited`, if the node probably has it and
-    /// the command, whose variables are `own`, does not. `running` is the node's configuration
-    /// with its text, if the command can read it.
-    pub fn hidden_variable(
-        &self,
-        edited: &Config,
-        running: Option<(&Config, &str)>,
-        own: &Variables,
-    ) -> Option<String> {
+    /// the command, whose variables are `own`, does not. `running` is the text of the node's
+    /// configuration, if the command can read it.
+    pub fn hidden_variable(&self, running: Option<&str>, own: &Variables) -> Option<String> {
         self.depends_on.iter().rev().find_map(|key| {
             let name = format!("IGGY_{}", variable_of(key));
-            let node_has_it = running.is_none_or(|(running, text)| {
-                match text.lines().find_map(|line| line.strip_prefix(COMMENT)) {
-                    Some(names) => names.split(' ').any(|it| it == name),
-                    // A node of 0.7.0 writes no such comment.
-                    None => {
-                        layers::get(&running.effective, key) != layers::get(&edited.effective, key)
-                    }
-                }
+            let node_has_it = running.is_none_or(|text| {
+                let names = text.lines().find_map(|line| line.strip_prefix(COMMENT));
+                names.is_some_and(|names| names.split(' ').any(|it| it == name))
             });
             (node_has_it && !own.is_given(&name)).then_some(name)
         })

@@ -86,7 +86,6 @@ struct Group {
     lag: u64,
     /// The sum over the partitions.
     passed_over: u64,
-    /// `None` from an older node.
     stalled_seconds: Option<u64>,
     partitions: Vec<PartitionProgress>,
     /// The topic's path, by ids, so that a seek does not hit a group that has taken the name since.

@@ -85,13 +85,6 @@ pub(super) fn of_group(cluster: &Cluster, names: [&Value; 3]) -> Vec<Value> {
     let addresses: BTreeMap<_, _> = rows
         .filter_map(|row| row["client"].as_str().zip(row["address"].as_str()))
         .collect();
-    if others
-        .iter()
-        .flat_map(items)
-        .any(|row| row.get("address").is_none())
-    {
-        words::complain("a node of an older release does not tell the addresses of its clients");
-    }
     let shown = |row: &Value| {
         let address = row["client"]
             .as_str()

@@ -16,8 +16,6 @@ use crate::tools::files::FileError;
 use crate::tools::source::{Finding, Origin, Severity, Source};
 use crate::tools::words;
 
-const COMPRESSED: &str = "It has compressed segments, so releases before 0.7.0 refuse it.";
-
 pub(super) struct Report<'a> {
     pub(super) node: &'a Node,
     pub(super) source: &'a Source<'a>,
@@ -32,9 +30,8 @@ pub(super) struct Report<'a> {
 impl Report<'_> {
     pub(super) fn show(&self) -> Result<(), FileError> {
         let is_encrypted = self.source.key_fingerprint()?.is_some();
-        let mut lines = vec![self.summary(is_encrypted)];
         let is_compressed = has_compressed_files(&self.node.data, self.record)?;
-        lines.extend(is_compressed.then(|| COMPRESSED.to_owned()));
+        let mut lines = vec![self.summary(is_encrypted)];
         lines.extend(self.skipped_offsets());
         lines.extend(self.written.forecast.lines());
         lines.extend(self.next_steps());

@@ -90,15 +90,13 @@ function freeSpace(node) {
 }
 
 function storedBytes({ compression }) {
-  // Older builds report none.
-  if (!compression) return null;
   const { plain_bytes: plain, stored_bytes: stored, waiting_bytes: waiting } = compression;
   const rest = ` of ${bytes(plain)} plain${waiting ? `, ${bytes(waiting)} waiting` : ""}`;
   return [el("span", "", bytes(stored)), el("span", "dim wide", rest)];
 }
 
 function usesCompression({ report: { compression } }) {
-  return compression?.enabled || compression?.stored_bytes !== compression?.plain_bytes;
+  return compression.enabled || compression.stored_bytes !== compression.plain_bytes;
 }
 
 function drawNodes() {

@@ -1,7 +1,7 @@
-//! Creates a topic with the durability that the user means, on a server of any release.
+//! Creates a topic with the durability that the user means, also on Apache Iggy.
 //!
-//! A current server makes a topic `persisted` unless the request has `accept_loss_on_crash`.
-//! Release 0.7.0 and Apache Iggy refuse that option, and make a topic `replicated` by default.
+//! Biplane makes a topic `persisted` unless the request has `accept_loss_on_crash`.
+//! Apache Iggy refuses that option, and makes a topic `replicated` by default.
 
 use biplane_metadata_plane::options::{ACCEPT_LOSS_ON_CRASH, Durability};
 use biplane_wire::ErrorCode;
@@ -40,7 +40,7 @@ pub(super) fn create_with(
     if wants_replicated {
         options.insert(ACCEPT_LOSS_ON_CRASH.into(), true.into());
     } else if !cluster.list().replicated_by_default {
-        // The primary may be older than the node that has answered.
+        // The primary may run Apache Iggy, unlike the node that has answered.
         options.entry(DURABILITY).or_insert(PERSISTED.into());
     }
     let topic = match create(&options) {
