@@ -2,20 +2,21 @@
 
 pub(crate) mod ceiling;
 pub(crate) mod cluster;
-mod device;
+pub(crate) mod device;
 pub(crate) mod disk;
 pub(crate) mod events;
 pub(crate) mod files;
 pub(crate) mod kafka;
 pub(crate) mod kafka_client;
+pub(crate) mod light;
 pub(crate) mod link;
 pub(crate) mod nats;
 pub(crate) mod nats_client;
 pub(crate) mod official;
+mod processes;
 pub(crate) mod producer;
 mod pump;
 pub(crate) mod relay;
-pub(crate) mod sender;
 pub(crate) mod servers;
 pub(crate) mod store;
 pub(crate) mod usage;
@@ -27,6 +28,7 @@ use crate::report::{Report, Target};
 use crate::support::deployment::Listener;
 use crate::turns::Turn;
 use cluster::Cluster;
+use disk::Disk;
 use link::Shape;
 use nats::Nats;
 use producer::{Batch, Producers};
@@ -41,7 +43,7 @@ pub(crate) const TOPIC: &str = "load";
 const FILLERS: u64 = 16;
 
 /// How the nodes differ from the defaults. NATS takes only `nodes`, `link`, `disk_rate` and
-/// `folder`, and Kafka only `nodes` and `disk_rate`.
+/// `folder`, and Kafka the same without `link`.
 pub(crate) struct Setting {
     pub(crate) nodes: usize,
     /// Sections of the configuration.
@@ -80,10 +82,16 @@ impl Setting {
         }
     }
 
+    /// Mounts a disk at the `data` folder of each node, if the nodes have disks of their own.
+    fn mount_disks(&self, data: impl Fn(usize) -> PathBuf) -> Vec<Disk> {
+        let nodes = (0..self.nodes).filter(|_| self.disk_rate.is_some());
+        nodes.map(data).map(Disk::mount).collect()
+    }
+
     /// Starts the servers whose turn it is.
     pub(crate) fn launch(&self, turn: &Turn<'_>) -> Box<dyn System> {
         if turn.is_of_nats() {
-            Box::new(Nats::launch(self))
+            Box::new(Nats::launch(self, turn.rival_syncs()))
         } else {
             Box::new(Cluster::launch(turn, self))
         }

@@ -62,6 +62,8 @@ pub(crate) enum Pace {
     Every(Duration),
     /// Each client pauses for this long after every attempt.
     Pausing(Duration),
+    /// Each client pauses for this long before a repetition, and makes none once the load ends.
+    Polling(Duration),
 }
 
 impl Pace {
@@ -201,7 +203,7 @@ impl<C: Client> Load<C> {
         let (count, start) = (clients.len(), Instant::now());
         let interval = match pace {
             Pace::Every(interval) => interval,
-            Pace::Pausing(_) => Duration::ZERO,
+            Pace::Pausing(_) | Pace::Polling(_) => Duration::ZERO,
         };
         let spawn = |(index, mut client): (u32, C)| {
             let shared = Arc::clone(&shared);
@@ -279,7 +281,9 @@ impl Shared {
             self.on_outcome(index, outcome);
             match pace {
                 Pace::Pausing(pause) => sleep::<C>(pause).await,
-                Pace::Every(_) if is_done => {}
+                _ if is_done => {}
+                Pace::Polling(_) if self.ending.load(Ordering::Relaxed) => break,
+                Pace::Polling(pause) => sleep::<C>(pause).await,
                 Pace::Every(_) => sleep::<C>(backoff).await,
             }
             backoff = RETRY_PAUSE_MAX.min(2 * backoff);

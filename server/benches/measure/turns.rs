@@ -71,18 +71,49 @@ impl Sizes {
     }
 }
 
-/// Returns the chosen rows, or else all, each with its name and description as a title.
-pub(crate) fn titled<Row: ValueEnum + Copy>(chosen: &[Row]) -> Vec<(Row, String)> {
-    let rows = match chosen {
-        [] => Row::value_variants(),
-        _ => chosen,
-    };
-    let title = |row: &Row| {
-        let value = row.to_possible_value().expect("no row is hidden");
-        let description = value.get_help().expect("a description");
-        (*row, format!("{}: {description}", value.get_name()))
-    };
-    rows.iter().map(title).collect()
+pub(crate) fn chosen_or<'a, T>(chosen: &'a [T], default: &'a [T]) -> &'a [T] {
+    if chosen.is_empty() { default } else { chosen }
+}
+
+/// A case of a measurement. Its comment is its description.
+pub(crate) trait Row: ValueEnum + Copy + Send + Sync + 'static {}
+
+impl<T: ValueEnum + Copy + Send + Sync + 'static> Row for T {}
+
+#[derive(Args)]
+pub(crate) struct Rows<R: Row> {
+    /// All by default
+    rows: Vec<R>,
+}
+
+impl<R: Row> Rows<R> {
+    /// Returns each row with its name and description as a title.
+    pub(crate) fn titled(&self) -> impl Iterator<Item = (R, String)> {
+        let title = |row: &R| {
+            let value = row.to_possible_value().expect("no row is hidden");
+            let description = value.get_help().expect("a description");
+            (*row, format!("{}: {description}", value.get_name()))
+        };
+        chosen_or(&self.rows, R::value_variants()).iter().map(title)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct SizedRows<R: Row> {
+    #[command(flatten)]
+    rows: Rows<R>,
+    #[command(flatten)]
+    sizes: Sizes,
+}
+
+impl<R: Row> SizedRows<R> {
+    /// Returns each row on each number of nodes, with its title.
+    pub(crate) fn titled(&self) -> impl Iterator<Item = (R, usize, String)> {
+        self.sizes.each().flat_map(|nodes| {
+            let sized = move |(row, title)| (row, nodes, format!("{title}; {nodes} node(s)"));
+            self.rows.titled().map(sized)
+        })
+    }
 }
 
 /// Ends the program with the exit code of a wrong command line.
@@ -118,39 +149,6 @@ impl Contender {
             Self::SyncedNats => "NATS, synced",
             Self::Kafka => "Kafka",
             Self::SyncedKafka => "Kafka, synced",
-        }
-    }
-}
-
-/// What a row compares Biplane with. NATS and Kafka take turns only with their options.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rival {
-    None,
-    Nats,
-    SyncedNats,
-    Kafka,
-    NatsAndKafka,
-    /// NATS with and without syncs.
-    NatsBothWays,
-    /// NATS and Kafka, each with and without syncs.
-    BrokersBothWays,
-    Ceiling,
-    Uncompressed,
-}
-
-impl Rival {
-    fn contenders(self) -> &'static [Contender] {
-        use Contender::{Ceiling, Kafka, Nats, SyncedKafka, SyncedNats, Uncompressed};
-        match self {
-            Self::None => &[],
-            Self::Nats => &[Nats],
-            Self::SyncedNats => &[SyncedNats],
-            Self::Kafka => &[Kafka],
-            Self::NatsAndKafka => &[Nats, Kafka],
-            Self::NatsBothWays => &[Nats, SyncedNats],
-            Self::BrokersBothWays => &[Nats, SyncedNats, Kafka, SyncedKafka],
-            Self::Ceiling => &[Ceiling],
-            Self::Uncompressed => &[Uncompressed],
         }
     }
 }
@@ -227,6 +225,10 @@ impl Bench {
         }
     }
 
+    pub(crate) fn has_kafka(&self) -> bool {
+        self.common.kafka
+    }
+
     /// Prints what the machine does without a server.
     pub(crate) fn print_probes(&self) {
         let probes = Probes::run(&std::env::temp_dir()).expect("the probes");
@@ -239,12 +241,13 @@ impl Bench {
         );
     }
 
-    /// Gives each contender its turns, and prints their table.
+    /// Gives each contender its turns, and prints their table. Of the `rivals`, NATS and Kafka take
+    /// part only with their options.
     pub(crate) fn row(
         &mut self,
         title: &str,
         default_rounds: u8,
-        rival: Rival,
+        rivals: &[Contender],
         run: impl Fn(&Turn<'_>) -> Report,
     ) {
         println!("\n{title}\n");
@@ -255,7 +258,7 @@ impl Bench {
             Contender::Kafka | Contender::SyncedKafka => common.kafka,
             Contender::New | Contender::Ceiling | Contender::Uncompressed => true,
         };
-        let all = [&[Contender::Old, Contender::New], rival.contenders()].concat();
+        let all = [&[Contender::Old, Contender::New], rivals].concat();
         let all = Vec::from_iter(all.into_iter().filter(takes_part));
         let mut reports = BTreeMap::<_, Vec<Report>>::new();
         for round in 0..usize::from(common.rounds.unwrap_or(default_rounds)) {

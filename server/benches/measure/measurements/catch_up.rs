@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 
 use super::history;
 use crate::fixture::cluster::Cluster;
@@ -18,7 +18,7 @@ use crate::fixture::{Elections, Exit, MB, Setting, System, TOPIC, files};
 use crate::load::Load;
 use crate::report::Target::{AtLeast, AtMost};
 use crate::report::{Report, Target, millis, per};
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Contender, Rows, Turn};
 
 const MEGABYTE: Batch = Batch::kilobytes(1000);
 /// For the nodes to flush what the backup lacks, and for producers to find their pace.
@@ -30,14 +30,8 @@ const LOOPBACK_LIMIT: Duration = Duration::from_secs(1000);
 /// Under load a backup is never level: it has caught up when it is at most this far behind.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
-#[derive(Args)]
-pub(crate) struct CatchUp {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// it lacks 8 MB of each of 20 partitions; 100 Mbit/s, 2 ms
     #[value(name = "return-8mb")]
     Return8,
@@ -68,28 +62,26 @@ enum Row {
     RefillSegments,
 }
 
-impl CatchUp {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            let rival = match row {
-                Row::Refill100 | Row::Refill400 => Rival::Nats,
-                _ => Rival::None,
-            };
-            bench.row(&title, 1, rival, |turn| match row {
-                Row::Return8 => returning(20, 8).measure(turn),
-                // 20 MiB are 21 MB.
-                Row::Return20 => returning(8, 21).measure(turn),
-                Row::Refill100 => refill(Shape::new(100, 20), AtLeast(0.9)).measure(turn),
-                Row::Refill400 => refill(Shape::new(400, 30), AtLeast(0.75)).measure(turn),
-                Row::RefillBusy => busy_refill().measure(turn),
-                Row::RefillMany => refill_of_many(turn).measure(turn),
-                Row::Missed => missed(turn, None),
-                Row::MissedSlow => missed(turn, Some(25 * MB)),
-                Row::Killed => of_ten_gigabytes(turn, Exit::Killed),
-                Row::RefillLarge => of_ten_gigabytes(turn, Exit::Wiped),
-                Row::RefillSegments => of_many_segments(turn),
-            });
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        let rivals: &[_] = match row {
+            Row::Refill100 | Row::Refill400 => &[Contender::Nats],
+            _ => &[],
+        };
+        bench.row(&title, 1, rivals, |turn| match row {
+            Row::Return8 => returning(20, 8).measure(turn),
+            // 20 MiB are 21 MB.
+            Row::Return20 => returning(8, 21).measure(turn),
+            Row::Refill100 => refill(Shape::new(100, 20), AtLeast(0.9)).measure(turn),
+            Row::Refill400 => refill(Shape::new(400, 30), AtLeast(0.75)).measure(turn),
+            Row::RefillBusy => busy_refill().measure(turn),
+            Row::RefillMany => refill_of_many(turn).measure(turn),
+            Row::Missed => missed(turn, None),
+            Row::MissedSlow => missed(turn, Some(25 * MB)),
+            Row::Killed => of_ten_gigabytes(turn, Exit::Killed),
+            Row::RefillLarge => of_ten_gigabytes(turn, Exit::Wiped),
+            Row::RefillSegments => of_many_segments(turn),
+        });
     }
 }
 

@@ -17,17 +17,15 @@ use serde_json::{Value, json};
 use crate::fixture::cluster::Cluster;
 use crate::fixture::events::Events;
 use crate::fixture::files::{compressed_segments, make_cold, segments};
+use crate::fixture::light::{Bodies, Connection, LightLoad};
 use crate::fixture::producer::Batch;
-use crate::fixture::sender::{Sender, fixed_body, send_until};
 use crate::fixture::usage::Usage;
 use crate::fixture::{MB, STREAM, Setting, System as _, TOPIC};
 use crate::limits::nodes::MIB;
-use crate::load::Waits;
-use crate::multiplexer::{Multiplexer, Producer};
 use crate::report::Target::{AtLeast, AtMost, AtMostOf};
 use crate::report::{Report, Target, millis, per};
 use crate::support::wait_until;
-use crate::turns::{Bench, Contender, Rival, Turn, titled};
+use crate::turns::{Bench, Contender, Rows, Turn};
 
 pub(super) const COMPRESS: &str = "[partition]\ncompress = true\n";
 /// The plain bytes of the segments that wait for their compression.
@@ -38,8 +36,8 @@ const SEGMENT_MIB: u64 = 128;
 
 #[derive(Args)]
 pub(crate) struct Compression {
-    /// All by default
-    rows: Vec<Row>,
+    #[command(flatten)]
+    rows: Rows<Row>,
     /// The size of the cluster
     #[arg(long, default_value = "1", value_parser = value_parser!(u8).range(1..=5))]
     nodes: u8,
@@ -62,12 +60,12 @@ enum Row {
 impl Compression {
     pub(super) fn run(&self, bench: &mut Bench) {
         let nodes = usize::from(self.nodes);
-        for (row, title) in titled(&self.rows) {
-            let rival = match row {
-                Row::Events | Row::Random => Rival::None,
-                Row::Steady | Row::SteadySingle | Row::Overload => Rival::Uncompressed,
+        for (row, title) in self.rows.titled() {
+            let rivals: &[_] = match row {
+                Row::Events | Row::Random => &[],
+                Row::Steady | Row::SteadySingle | Row::Overload => &[Contender::Uncompressed],
             };
-            bench.row(&format!("{title}; {nodes} node(s)"), 1, rival, |turn| {
+            bench.row(&format!("{title}; {nodes} node(s)"), 1, rivals, |turn| {
                 let mut cluster = launch(turn, nodes);
                 let report = match row {
                     Row::Events => events(turn, &mut cluster),
@@ -103,30 +101,21 @@ fn launch(turn: &Turn<'_>, nodes: usize) -> Cluster {
     cluster
 }
 
-/// Connects so many producers to the one partition. They share the sequence of `next_body`.
-fn connect<F: Fn() -> Rc<[u8]>>(
-    cluster: &mut Cluster,
-    producers: usize,
-    next_body: F,
-) -> io::Result<Multiplexer<impl Producer + use<F>>> {
-    let next_body = Rc::new(next_body);
-    let connect = |_| {
-        let next_body = Rc::clone(&next_body);
-        Sender::new(cluster.client(), move |_| next_body())
-    };
-    Multiplexer::start((0..producers).map(connect).collect(), 1)
+/// Connects so many producers to the one partition.
+fn connect<'a>(cluster: &mut Cluster, count: u32, bodies: Bodies<'a>) -> io::Result<LightLoad<'a>> {
+    LightLoad::start(count, 1, bodies, || Connection::Biplane(cluster.client()))
 }
 
 fn events(turn: &Turn<'_>, cluster: &mut Cluster) -> io::Result<Report> {
     let (events, sent) = (RefCell::new(Events::new()), Cell::new(0));
-    let mut load = connect(cluster, 64, || {
+    let body = |_| {
         let body = events.borrow_mut().body(1);
         sent.set(sent.get() + plain_bytes(&body));
         body
-    })?;
-    let sends = send_until(&mut load, |_| sent.get() >= turn.scaled(2000 * MB))?;
-    // The start of the load has made one send too.
-    let messages = sends.acknowledged + 1;
+    };
+    let mut load = connect(cluster, 64, &body)?;
+    load.send_until(|_| sent.get() >= turn.scaled(2000 * MB))?;
+    let messages = load.acknowledged;
     drop(load);
     if !compresses(turn) {
         cluster.restart();
@@ -227,56 +216,47 @@ impl Steady {
 
 fn steady(turn: &Turn<'_>, cluster: &mut Cluster, row: &Steady) -> io::Result<Report> {
     /// With so many, sends keep arriving during a stall, which therefore shows in the p99.
-    const PRODUCERS: usize = 250;
+    const PRODUCERS: u32 = 250;
     const WARMUP: Duration = Duration::from_secs(1);
     let bodies = Prepared::events(row.batch);
-    let mut load = connect(cluster, PRODUCERS, || bodies.next())?;
+    let body = |_| bodies.next();
+    let mut load = connect(cluster, PRODUCERS, &body)?;
     let gap = Duration::from_secs(1) / row.sends_a_second;
-    load.run(Instant::now() + WARMUP, gap, |_, _| ())?;
+    load.run(WARMUP, gap, drop)?;
 
-    let (before, window) = (Usage::of(&cluster.pids()), turn.window(row.seconds));
-    let (mut latencies, mut refusals) = (Vec::new(), 0);
-    load.run(Instant::now() + window, gap, |sent, done| {
-        latencies.push(done - sent.begun);
-        refusals += sent.refusals;
-    })?;
-    let usage = Usage::of(&cluster.pids()).since(&before);
+    let window = turn.window(row.seconds);
+    let timed = load.time(window, gap, &cluster.pids())?;
     let compressed = compressed_segments(&primary_data(cluster)).len();
-    let rate = latencies.len() as f64 / window.as_secs_f64();
+    let rate = timed.sends / window.as_secs_f64();
     let share = rate / f64::from(row.sends_a_second);
-    let waits = Waits::from_iter(latencies);
+    let [p50, p99, longest] = [50, 99, 100].map(|it| millis(timed.waits.percentile(it)));
+    let cores = timed.servers.cpu_seconds() / window.as_secs_f64();
     Ok(Report::default()
         .figure("plain MB/s", rate * per(bodies.mean_bytes(), MB))
         .check("share of the offered rate", share, AtLeast(0.99))
-        .figure("p50, ms", millis(waits.percentile(50)))
-        .check(
-            "p99, ms",
-            millis(waits.percentile(99)),
-            AtMostOf(2.0, Contender::Uncompressed),
-        )
-        .figure("longest, ms", millis(waits.percentile(100)))
-        .check("refusals", f64::from(refusals), Target::ZERO)
+        .figure("p50, ms", p50)
+        .check("p99, ms", p99, AtMostOf(2.0, Contender::Uncompressed))
+        .figure("longest, ms", longest)
+        .check("refusals", timed.refusals, Target::ZERO)
         .check("compressed segments", compressed as f64, AtLeast(4.0))
-        .figure("busy cores", usage.cpu_seconds() / window.as_secs_f64())
+        .figure("busy cores", cores)
         .and(memory(cluster)))
 }
 
 fn random(turn: &Turn<'_>, cluster: &mut Cluster) -> io::Result<Report> {
     let batch = Batch::kilobytes(1000);
-    let body = fixed_body(0, batch);
-    let mut load = connect(cluster, 1, || Rc::clone(&body))?;
+    let body = Rc::<[u8]>::from(batch.body(TOPIC, 0, 0));
+    let body = |_| Rc::clone(&body);
+    let mut load = connect(cluster, 1, &body)?;
     let count = turn.scaled(600 * MB).div_ceil(batch.bytes());
-    let sends = send_until(&mut load, |sends| sends.acknowledged >= count)?;
+    load.send_until(|sends| sends > count)?;
     if compresses(turn) {
         wait_for_backlog(cluster);
     }
     let memory = memory(cluster);
     let data = primary_data(cluster);
     cluster.nodes.stop_all();
-    let share = per(
-        stored_bytes(&data),
-        (sends.acknowledged + 1) * batch.bytes(),
-    );
+    let share = per(stored_bytes(&data), load.acknowledged * batch.bytes());
     let compressed = compressed_segments(&data).len();
     Ok(Report::default()
         .check("plain segments", segments(&data).len() as f64, AtLeast(3.0))
@@ -287,18 +267,20 @@ fn random(turn: &Turn<'_>, cluster: &mut Cluster) -> io::Result<Report> {
 
 fn overload(turn: &Turn<'_>, cluster: &mut Cluster) -> io::Result<Report> {
     let bodies = Prepared::events(4000);
-    let mut load = connect(cluster, 4, || bodies.next())?;
+    let body = |_| bodies.next();
+    let mut load = connect(cluster, 4, &body)?;
     let count = turn.scaled(3000 * MB).div_ceil(bodies.mean_bytes());
     let (start, mut highest) = (Instant::now(), 0.0);
-    let sends = send_until(&mut load, |sends| {
+    load.send_until(|sends| {
         // A build without the setting has no gauge, but pays for the same request.
         highest = cluster.total(BACKLOG, &[]).unwrap_or(0.0).max(highest);
-        sends.acknowledged >= count
+        sends > count
     })?;
-    let megabytes = per(sends.acknowledged * bodies.mean_bytes(), MB);
+    // The first send precedes the measured time.
+    let megabytes = per((load.acknowledged - 1) * bodies.mean_bytes(), MB);
     let mut report = Report::default()
         .figure("plain MB/s", megabytes / start.elapsed().as_secs_f64())
-        .figure("refusals", sends.refusals as f64);
+        .figure("refusals", load.refusals as f64);
     if compresses(turn) {
         let drained = wait_for_backlog(cluster);
         let backlog = highest.max(drained.highest) / cluster.nodes.len() as f64 / MIB as f64;

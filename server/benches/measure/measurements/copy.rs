@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use serde_json::Value;
 
 use crate::fixture::cluster::Cluster;
@@ -14,25 +14,16 @@ use crate::fixture::relay::{FAR_HOST, Relay};
 use crate::fixture::{MB, STREAM, Setting, System as _, TOPIC, usage};
 use crate::report::{Report, Target, per};
 use crate::support::Credential;
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Rows, Turn};
 
 /// The default batch of `biplane bench produce`.
-const LARGE: Batch = Batch {
-    messages: 1000,
-    payload_bytes: 1000,
-};
+const LARGE: Batch = Batch::new(1000, 1000);
 const FAR: Shape = Shape::new(1000, 30);
 /// How often the copy's memory is read.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(5);
 
-#[derive(Args)]
-pub(crate) struct TopicCopy {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// 2 GB in 1 partition, within one node, beside `bench produce` with 1 producer
     #[value(name = "loopback-1")]
     Loopback1,
@@ -50,21 +41,19 @@ enum Row {
     FarTarget1,
 }
 
-impl TopicCopy {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            bench.row(&title, 1, Rival::None, |turn| match row {
-                Row::Loopback1 => loopback(turn, 1),
-                Row::Loopback8 => loopback(turn, 8),
-                Row::Partitions => {
-                    let node = filled(turn, turn.scaled(1000) as u32, 1000);
-                    copy(turn, Side::near(&node), Side::near(&node)).1
-                }
-                Row::FarSource => over_link(turn, 8, true),
-                Row::FarTarget => over_link(turn, 8, false),
-                Row::FarTarget1 => over_link(turn, 1, false),
-            });
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        bench.row(&title, 1, &[], |turn| match row {
+            Row::Loopback1 => loopback(turn, 1),
+            Row::Loopback8 => loopback(turn, 8),
+            Row::Partitions => {
+                let node = filled(turn, turn.scaled(1000) as u32, 1000);
+                copy(turn, Side::near(&node), Side::near(&node)).1
+            }
+            Row::FarSource => over_link(turn, 8, true),
+            Row::FarTarget => over_link(turn, 8, false),
+            Row::FarTarget1 => over_link(turn, 1, false),
+        });
     }
 }
 
@@ -140,29 +129,11 @@ fn loopback(turn: &Turn<'_>, partitions: u32) -> Report {
     // The load gets a node that has stored as much as the copy's had at its start.
     let node = filled(turn, partitions, 2000);
     touch_free_memory(turn);
-    let output = Command::new(turn.program())
-        .args([
-            "bench",
-            "produce",
-            "--no-probes",
-            "--json",
-            "-",
-            "--warmup",
-            "0.2",
-        ])
-        .args(["--address", &node.nodes.address(0).to_string()])
-        .args(["--producers", &partitions.to_string()])
-        .args(["--seconds", &turn.window(2).as_secs_f64().to_string()])
-        .env_remove("BIPLANE_PASSWORD")
-        .output()
-        .expect("the program");
-    let result: Value = serde_json::from_slice(&output.stdout).expect("the figures of the load");
-    let produced = result["produce"]["megabytes_per_second"]
-        .as_f64()
-        .expect("a rate");
+    let produced = node.produce_rate(turn, turn.window(2), &format!("--producers {partitions}"));
+    let share = rate / produced;
     report.figure("bench produce, MB/s", produced).check(
         "copy, of bench produce",
-        rate / produced,
+        share,
         Target::AtLeast(0.5),
     )
 }

@@ -7,20 +7,19 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
 use iggy::prelude::{Consumer, IggyClient, MessageClient as _, Partitioning, PollingStrategy};
-use serde_json::json;
 use tempfile::TempDir;
 
-use crate::fixture::cluster::Cluster;
+use crate::fixture::cluster::{Cluster, durability};
 use crate::fixture::official::{self, Transport};
-use crate::fixture::usage::{device_of, device_writes};
+use crate::fixture::usage::device_of;
 use crate::fixture::{STREAM, Setting, System as _};
 use crate::load::{Client, Load, Outcome, Pace};
-use crate::report::{Report, per};
+use crate::report::Report;
 use crate::support::background::Background;
 use crate::support::deployment::{LOG_FILES, Listener};
 use crate::support::sdk::named;
 use crate::support::{PASSWORD, USER};
-use crate::turns::{Bench, Rival, Sizes, Turn, refuse};
+use crate::turns::{Bench, Sizes, Turn, refuse};
 
 const TOPIC_PARTITIONS_MAX: u32 = 1_000;
 const CLIENTS_MAX: u32 = 16;
@@ -60,9 +59,7 @@ impl DeviceWrites {
         for nodes in self.sizes.each() {
             for &partitions in &self.partitions {
                 let title = format!("{partitions} partition(s); {nodes} node(s)");
-                bench.row(&title, 1, Rival::None, |turn| {
-                    self.turn(turn, nodes, partitions)
-                });
+                bench.row(&title, 1, &[], |turn| self.turn(turn, nodes, partitions));
             }
         }
     }
@@ -83,10 +80,7 @@ impl DeviceWrites {
             command.args(["--username", USER, "--password", PASSWORD]);
             (Background::start(&mut command), store)
         });
-        let settings = match self.replicated {
-            true => json!({ "options": { "durability": "replicated" } }),
-            false => json!({ "options": { "durability": "persisted" } }),
-        };
+        let settings = durability(!self.replicated);
         for first in (0..partitions).step_by(TOPIC_PARTITIONS_MAX as usize) {
             let count = TOPIC_PARTITIONS_MAX.min(partitions - first);
             cluster.create_topic_with(&topic_of(first), count, &settings);
@@ -105,12 +99,10 @@ impl DeviceWrites {
         thread::sleep(WARM_UP);
 
         let (start, window) = (Instant::now(), turn.window(240));
-        let before = device_writes(&self.dir);
+        let before = cluster.servers().device_writes();
         thread::sleep(window);
-        let after = device_writes(&self.dir);
+        let (writes, bytes) = cluster.servers().device_writes_since(before);
         let messages = load.finish().acknowledged_in(start..start + window) as f64;
-        let writes = per(after.0 - before.0, nodes as u64);
-        let bytes = per(after.1 - before.1, nodes as u64);
         let report = Report::default()
             .figure("messages a second", messages / window.as_secs_f64())
             .figure("device writes a second", writes / window.as_secs_f64())

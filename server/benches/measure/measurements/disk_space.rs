@@ -2,11 +2,10 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::os::fd::RawFd;
 use std::thread;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use serde_json::json;
 
 use super::compression::{COMPRESS, wait_for_backlog};
@@ -14,29 +13,21 @@ use crate::fixture::cluster::Cluster;
 use crate::fixture::events::Events;
 use crate::fixture::files::{FIRST_PARTITION, bytes_below};
 use crate::fixture::kafka::Kafka;
-use crate::fixture::kafka_client::{KafkaProducer, record_batch};
+use crate::fixture::kafka_client::record_batch;
+use crate::fixture::light::{Bodies, Connection, LightLoad};
 use crate::fixture::nats::Nats;
-use crate::fixture::nats_client::NatsClient;
-use crate::fixture::sender::{Sender, send_until};
 use crate::fixture::{Setting, TOPIC};
-use crate::multiplexer::{Answer, Multiplexer, Producer};
 use crate::report::{Report, per};
-use crate::turns::{Bench, Contender, Rival, Turn, titled};
+use crate::turns::{Bench, Contender, Rows, Turn};
 
 /// Biplane and NATS leave their newest file plain, which so many messages make a small part.
 const MESSAGES: u64 = 1_000_000;
 /// Kafka compresses each batch as it arrives, so its figure does not depend on the number.
 const KAFKA_MESSAGES: u64 = 50_000;
-const PRODUCERS: usize = 32;
-
-#[derive(Args)]
-pub(crate) struct DiskSpace {
-    /// All by default
-    rows: Vec<Row>,
-}
+const PRODUCERS: u32 = 32;
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// events that are sent one at a time
     Single,
     /// the same with compression
@@ -47,19 +38,17 @@ enum Row {
     BatchesCompressed,
 }
 
-impl DiskSpace {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            let (batch, rival) = match row {
-                Row::Single | Row::SingleCompressed => (1, Rival::NatsAndKafka),
-                Row::Batches | Row::BatchesCompressed => (100, Rival::Kafka),
-            };
-            let case = Case {
-                batch,
-                compresses: matches!(row, Row::SingleCompressed | Row::BatchesCompressed),
-            };
-            bench.row(&title, 1, rival, |turn| case.turn(turn).expect("a load"));
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        let (batch, rivals): (_, &[_]) = match row {
+            Row::Single | Row::SingleCompressed => (1, &[Contender::Nats, Contender::Kafka]),
+            Row::Batches | Row::BatchesCompressed => (100, &[Contender::Kafka]),
+        };
+        let case = Case {
+            batch,
+            compresses: matches!(row, Row::SingleCompressed | Row::BatchesCompressed),
+        };
+        bench.row(&title, 1, rivals, |turn| case.turn(turn).expect("a load"));
     }
 }
 
@@ -83,12 +72,16 @@ impl Case {
     }
 
     /// Sends at least so many messages, and returns their number.
-    fn fill(&self, producers: Vec<impl Producer>, messages: u64) -> io::Result<u64> {
+    fn fill<'a>(
+        &self,
+        messages: u64,
+        bodies: Bodies<'a>,
+        connect: impl FnMut() -> Connection<'a>,
+    ) -> io::Result<u64> {
         let batch = self.batch as u64;
-        let mut load = Multiplexer::start(producers, 1)?;
-        let sends = send_until(&mut load, |sends| sends.acknowledged * batch >= messages)?;
-        // The start has made one send too.
-        Ok((sends.acknowledged + 1) * batch)
+        let mut load = LightLoad::start(PRODUCERS, 1, bodies, connect)?;
+        load.send_until(|sends| sends * batch > messages)?;
+        Ok(load.acknowledged * batch)
     }
 
     /// Like the two functions below, returns the messages and the bytes of their files.
@@ -103,8 +96,8 @@ impl Case {
         let options = json!({ "options": { "segment_size": "8 MiB" } });
         cluster.create_topic_with(TOPIC, 1, &options);
         let body = |_| events.borrow_mut().body(self.batch);
-        let connect = |_| Sender::new(cluster.client(), body);
-        let messages = self.fill((0..PRODUCERS).map(connect).collect(), turn.scaled(MESSAGES))?;
+        let connect = || Connection::Biplane(cluster.client());
+        let messages = self.fill(turn.scaled(MESSAGES), &body, connect)?;
         if compresses {
             wait_for_backlog(&cluster);
         }
@@ -117,20 +110,16 @@ impl Case {
     fn on_nats(&self, turn: &Turn<'_>, events: &RefCell<Events>) -> io::Result<(u64, u64)> {
         /// NATS compresses a full file in the background, and does not tell when it has finished.
         const QUIET: Duration = Duration::from_secs(3);
-        let mut nats = Nats::launch(&Setting::of(1));
-        nats.create_stream_with(TOPIC, TOPIC, if self.compresses { "s2" } else { "none" });
-        let connect = |_| {
-            let mut client = nats.connect(0);
-            // This also reads the server's INFO line, which the loop would take for an answer.
-            client.request("$JS.API.INFO", b"")?;
-            Ok(EventPublisher { client, events })
-        };
-        let publishers: io::Result<_> = (0..PRODUCERS).map(connect).collect();
-        let messages = self.fill(publishers?, turn.scaled(MESSAGES))?;
+        let mut nats = Nats::launch(&Setting::of(1), false);
+        nats.create_stream(TOPIC, TOPIC, if self.compresses { "s2" } else { "none" });
+        let subjects = [TOPIC.to_owned()];
+        let body = |_| events.borrow_mut().payload().into();
+        let connect = || Connection::Nats(nats.connect(0), &subjects);
+        let messages = self.fill(turn.scaled(MESSAGES), &body, connect)?;
         loop {
-            let bytes = bytes_below(&nats.data(0));
+            let bytes = bytes_below(&nats.processes.data(0));
             thread::sleep(QUIET);
-            if bytes_below(&nats.data(0)) == bytes {
+            if bytes_below(&nats.processes.data(0)) == bytes {
                 return Ok((messages, bytes));
             }
         }
@@ -142,10 +131,9 @@ impl Case {
         let codec = if self.compresses { "zstd" } else { "producer" };
         kafka.create_topic(TOPIC, 1, &[("compression.type", codec)]);
         let payload = |_| events.borrow_mut().payload();
-        let records = || record_batch(&Vec::from_iter((0..self.batch).map(payload)));
-        let connect = |_| KafkaProducer::new(kafka.connect(), TOPIC, records);
-        let producers = (0..PRODUCERS).map(connect).collect();
-        let messages = self.fill(producers, turn.scaled(KAFKA_MESSAGES))?;
+        let body = |_| record_batch((0..self.batch).map(payload));
+        let connect = || Connection::Kafka(kafka.connect(), TOPIC);
+        let messages = self.fill(turn.scaled(KAFKA_MESSAGES), &body, connect)?;
         Ok((messages, bytes_below(&kafka.folders(0, TOPIC)[0])))
     }
 }
@@ -155,26 +143,4 @@ fn mean_payload_bytes() -> f64 {
     let mut events = Events::new();
     let lengths = (0..SAMPLES).map(|_| events.payload().len() as u64);
     per(lengths.sum(), SAMPLES)
-}
-
-/// A producer of NATS.
-struct EventPublisher<'a> {
-    client: NatsClient,
-    events: &'a RefCell<Events>,
-}
-
-impl Producer for EventPublisher<'_> {
-    fn socket(&self) -> RawFd {
-        self.client.socket()
-    }
-
-    fn send(&mut self, _partition: usize) -> io::Result<()> {
-        let payload = self.events.borrow_mut().payload();
-        self.client.post(&self.client.frame(TOPIC, &payload))
-    }
-
-    fn answer(&mut self) -> io::Result<Answer> {
-        self.client.acknowledgement()?;
-        Ok(Answer::Acknowledged)
-    }
 }

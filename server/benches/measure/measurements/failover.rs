@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use iggy::prelude::{Durability, StreamClient as _, TopicCreateOptions};
 use rustix::process::Signal;
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ use crate::support::deployment::{LIMIT, Setup};
 use crate::support::durability;
 use crate::support::sdk::{self, Application, named};
 use crate::support::wait_until;
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Rows, Turn};
 
 const TOPICS: [(&str, Durability); 2] = [
     ("replicated", Durability::Replicated),
@@ -30,14 +30,8 @@ const WARM_UPS: [u64; 4] = [6_000, 7_250, 8_500, 9_750];
 /// A client that has no acknowledgement for this long is still waiting.
 const CALM: Duration = Duration::from_secs(1);
 
-#[derive(Args)]
-pub(crate) struct Failover {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// the primary of 4 partitions is stopped
     Sigterm,
     /// the primary of 1,000 partitions is stopped
@@ -49,17 +43,15 @@ enum Row {
     Clients,
 }
 
-impl Failover {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            let rounds = if row == Row::Clients { 4 } else { 3 };
-            bench.row(&title, rounds, Rival::None, |turn| match row {
-                Row::Sigterm => all_partitions(turn, Fault::Sigterm, 2),
-                Row::Sigterm1000 => all_partitions(turn, Fault::Sigterm, turn.scaled(500) as u32),
-                Row::Kill => all_partitions(turn, Fault::Kill, 2),
-                Row::Clients => all_clients(turn),
-            });
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        let rounds = if row == Row::Clients { 4 } else { 3 };
+        bench.row(&title, rounds, &[], |turn| match row {
+            Row::Sigterm => all_partitions(turn, Fault::Sigterm, 2),
+            Row::Sigterm1000 => all_partitions(turn, Fault::Sigterm, turn.scaled(500) as u32),
+            Row::Kill => all_partitions(turn, Fault::Kill, 2),
+            Row::Clients => all_clients(turn),
+        });
     }
 }
 

@@ -11,14 +11,14 @@ use crate::fixture::{STREAM, Setting, System as _};
 use crate::load::{Waits, block_on, timed};
 use crate::report::{Report, Target, millis};
 use crate::support::sdk::{create_topic, named};
-use crate::turns::{Bench, Rival, Turn};
+use crate::turns::{Bench, Turn};
 
 const TOPICS: usize = 5;
 /// Between two topics, so that heartbeats meet them at different moments.
 const PAUSE: Duration = Duration::from_millis(170);
 
 pub(super) fn run(bench: &mut Bench) {
-    bench.row("first-send", 3, Rival::None, measure);
+    bench.row("first-send", 3, &[], measure);
 }
 
 fn measure(turn: &Turn<'_>) -> Report {

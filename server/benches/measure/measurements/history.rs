@@ -3,30 +3,24 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use serde_json::json;
 
-use crate::fixture::cluster::Cluster;
+use crate::fixture::cluster::{Cluster, durability};
 use crate::fixture::producer::{Batch, Producers};
 use crate::fixture::usage::{Usage, device_writes};
 use crate::fixture::{Elections, MB, STREAM, Setting, System as _, TOPIC};
 use crate::load::{Blocking, Load, Pace, Setback};
 use crate::report::Target::{AtLeast, AtMost};
 use crate::report::{Report, Target, millis, per};
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Rows, Turn};
 
 /// For the rows that count reads exactly.
 const NO_SCRUB: &str = "[partition]\nscrub_rate = \"0 B\"\n";
 const MESSAGE_BYTES: u64 = Batch::HISTORY.payload_bytes as u64;
 
-#[derive(Args)]
-pub(crate) struct History {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// polls of one old message of 10 kB
     Poll,
     /// eight consumers read old messages beside producers of 8 MB/s; disks of 25 MB/s; needs root
@@ -39,17 +33,15 @@ enum Row {
     Start,
 }
 
-impl History {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            bench.row(&title, 1, Rival::None, |turn| match row {
-                Row::Poll => single_messages(turn),
-                Row::Replay => replay(turn, turn.window(20)),
-                Row::Overload => overload(turn, turn.window(40)),
-                Row::Written => written(turn, turn.window(20)),
-                Row::Start => start(turn),
-            });
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        bench.row(&title, 1, &[], |turn| match row {
+            Row::Poll => single_messages(turn),
+            Row::Replay => replay(turn, turn.window(20)),
+            Row::Overload => overload(turn, turn.window(40)),
+            Row::Written => written(turn, turn.window(20)),
+            Row::Start => start(turn),
+        });
     }
 }
 
@@ -103,8 +95,7 @@ fn single_messages(turn: &Turn<'_>) -> Report {
     setting.sections = NO_SCRUB.to_owned();
     let mut cluster = Cluster::launch(turn, &setting);
     cluster.create_topic(TOPIC, 1);
-    let mut batch = Batch::HISTORY;
-    batch.messages = 1;
+    let batch = Batch::new(1, Batch::HISTORY.payload_bytes);
     let tenth = turn.scaled(1000);
     cluster.fill(TOPIC, 1, batch, 10 * tenth);
     cluster.restart();
@@ -204,8 +195,7 @@ fn written(turn: &Turn<'_>, window: Duration) -> Report {
     /// The nodes create their redo files and use up their allowance in this time.
     const WARM_UP: Duration = Duration::from_secs(4);
     let mut cluster = on_slow_disks(turn, 25 * MB);
-    let settings = json!({ "options": { "durability": "persisted" } });
-    cluster.create_topic_with(TOPIC, PRODUCERS.partitions, &settings);
+    cluster.create_topic_with(TOPIC, PRODUCERS.partitions, &durability(true));
     cluster.slow_down();
     let load = cluster.load(TOPIC, PRODUCERS);
     thread::sleep(WARM_UP);

@@ -2,16 +2,14 @@
 //! a user has.
 
 use std::fs;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use iggy::prelude::{
     Consumer, ConsumerOffsetClient as _, MessageClient as _, Partitioning, PollingStrategy,
 };
-use serde_json::{Value, json};
 
-use crate::fixture::cluster::Cluster;
+use crate::fixture::cluster::{Cluster, durability};
 use crate::fixture::official::{self, Transport};
 use crate::fixture::producer::Batch;
 use crate::fixture::{STREAM, Setting};
@@ -19,8 +17,7 @@ use crate::load::{block_on, timed};
 use crate::report::Report;
 use crate::support::deployment::Listener;
 use crate::support::sdk::named;
-use crate::support::{PASSWORD, USER};
-use crate::turns::{Bench, Rival, Sizes, Turn, titled};
+use crate::turns::{Bench, SizedRows, Turn};
 
 /// The first is the measure of all other ways.
 const TRANSPORTS: [(&str, Transport); 4] = [
@@ -30,32 +27,17 @@ const TRANSPORTS: [(&str, Transport); 4] = [
     ("HTTP", Transport::Http),
 ];
 
-#[derive(Args)]
-pub(crate) struct Interfaces {
-    /// All by default
-    rows: Vec<Row>,
-    #[command(flatten)]
-    sizes: Sizes,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// 3,000 requests of 1 x 100 B
     Small,
     /// 150 requests of 1,000 x 1,000 B
     Large,
 }
 
-impl Interfaces {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for nodes in self.sizes.each() {
-            for (row, title) in titled(&self.rows) {
-                let title = format!("{title}; {nodes} node(s)");
-                bench.row(&title, 3, Rival::None, |turn| {
-                    Case::launch(turn, row, nodes).run()
-                });
-            }
-        }
+pub(super) fn run(bench: &mut Bench, rows: &SizedRows<Row>) {
+    for (row, nodes, title) in rows.titled() {
+        bench.row(&title, 3, &[], |turn| Case::launch(turn, row, nodes).run());
     }
 }
 
@@ -68,9 +50,9 @@ struct Case<'a> {
 
 impl<'a> Case<'a> {
     fn launch(turn: &'a Turn<'a>, row: Row, nodes: usize) -> Self {
-        let (requests, messages, payload_bytes) = match row {
-            Row::Small => (3000, 1, 100),
-            Row::Large => (150, 1000, 1000),
+        let (requests, batch) = match row {
+            Row::Small => (3000, Batch::SMALL),
+            Row::Large => (150, Batch::new(1000, 1000)),
         };
         let setting = Setting {
             listeners: Listener::ALL,
@@ -80,10 +62,7 @@ impl<'a> Case<'a> {
             turn,
             cluster: Cluster::launch(turn, &setting),
             requests: turn.scaled(requests),
-            batch: Batch {
-                messages,
-                payload_bytes,
-            },
+            batch,
         }
     }
 
@@ -107,8 +86,7 @@ impl<'a> Case<'a> {
     }
 
     fn create(&mut self, topic: &str) {
-        let options = json!({ "options": { "durability": "persisted" } });
-        self.cluster.create_topic_with(topic, 1, &options);
+        self.cluster.create_topic_with(topic, 1, &durability(true));
     }
 
     fn send(&mut self, topic: &str, transport: Transport) -> f64 {
@@ -142,15 +120,11 @@ impl<'a> Case<'a> {
 
     /// The official client of 0.12 cannot be linked beside that of 0.11, so `biplane bench` sends.
     fn send_with_protocol_0_12(&self) -> f64 {
-        let address = Transport::Tcp.address(&self.cluster);
         let (batch, size) = (self.batch.messages, self.batch.payload_bytes);
-        let output = self.command(&format!(
-            "bench produce --protocol 0.12 --durability persisted --no-probes --json - \
-             --seconds 1 --warmup 0.2 --batch {batch} --size {size} --address {address} --keep"
-        ));
-        let result: Value = serde_json::from_slice(&output).expect("the figures of the load");
-        let megabytes = result["produce"]["megabytes_per_second"].as_f64();
-        megabytes.expect("a rate") * 1e6 / size as f64
+        let options =
+            format!("--protocol 0.12 --durability persisted --keep --batch {batch} --size {size}");
+        let second = Duration::from_secs(1);
+        self.cluster.produce_rate(self.turn, second, &options) * 1e6 / size as f64
     }
 
     fn produce(&mut self, topic: &str) -> f64 {
@@ -159,29 +133,16 @@ impl<'a> Case<'a> {
         let (batch, file) = (self.batch.messages, self.cluster.nodes.folder().join(topic));
         fs::write(&file, line.repeat(self.requests as usize * batch as usize)).expect("a file");
         let words = format!("produce {STREAM} {topic} --batch {batch} --file {topic}");
-        self.rate(timed(|| drop(self.command(&words))))
+        self.rate_of_command(&words)
     }
 
     fn copy(&self, topic: &str) -> f64 {
         let words = format!("topic copy {STREAM} {topic} {STREAM} copied");
-        self.rate(timed(|| drop(self.command(&words))))
+        self.rate_of_command(&words)
     }
 
-    /// Runs a command of the measured binary in the nodes' folder, and returns its output.
-    fn command(&self, words: &str) -> Vec<u8> {
-        let folder = self.cluster.nodes.folder();
-        let output = Command::new(self.turn.program())
-            .args(words.split(' '))
-            .current_dir(folder)
-            .env_remove("BIPLANE_PROFILE")
-            .env("BIPLANE_HOME", folder.join("home"))
-            .env("BIPLANE_ADDRESS", self.cluster.http().address.to_string())
-            .envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)])
-            .stdin(Stdio::null())
-            .output()
-            .expect("the program starts");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "`{words}` failed: {errors}");
-        output.stdout
+    fn rate_of_command(&self, words: &str) -> f64 {
+        let program = self.turn.program();
+        self.rate(timed(|| drop(self.cluster.command(&program, words))))
     }
 }

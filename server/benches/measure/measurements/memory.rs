@@ -8,7 +8,7 @@ use clap::Args;
 use crate::limits::load::Load;
 use crate::limits::nodes::MIB;
 use crate::report::{Report, Target, per};
-use crate::turns::{Bench, Rival, Turn, seconds};
+use crate::turns::{Bench, Turn, seconds};
 
 #[derive(Args)]
 pub(crate) struct Memory {
@@ -19,7 +19,7 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(super) fn run(&self, bench: &mut Bench) {
-        bench.row("memory", 1, Rival::None, |turn| self.turn(turn));
+        bench.row("memory", 1, &[], |turn| self.turn(turn));
     }
 
     fn turn(&self, turn: &Turn<'_>) -> Report {

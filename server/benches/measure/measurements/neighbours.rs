@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use crate::fixture::cluster::Cluster;
@@ -11,7 +11,7 @@ use crate::fixture::producer::{Batch, Producers};
 use crate::fixture::{Setting, System as _, TOPIC};
 use crate::load::{Blocking, Load, Pace};
 use crate::report::{Report, Target, millis};
-use crate::turns::{Bench, Rival, Sizes, Turn, titled};
+use crate::turns::{Bench, SizedRows, Turn};
 
 const BUSY_TOPIC: &str = "busy";
 /// A send every 2 ms. A single producer would pause during a stall, and so hide it from the p99.
@@ -19,30 +19,17 @@ const SMALL_SENDS: Producers = Producers::eager(250, 1, Batch::SMALL).every_mill
 /// The small sends run for this long before they are measured.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-#[derive(Args)]
-pub(crate) struct Neighbours {
-    /// All by default
-    rows: Vec<Row>,
-    #[command(flatten)]
-    sizes: Sizes,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// the other topic fills a segment every 2 s, and each sync takes 300 ms
     Rolling,
     /// the other topic is polled over HTTP, 5 MB at a time
     HttpPolls,
 }
 
-impl Neighbours {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for nodes in self.sizes.each() {
-            for (row, title) in titled(&self.rows) {
-                let title = format!("{title}; {nodes} node(s)");
-                bench.row(&title, 1, Rival::None, |turn| measure(turn, nodes, row));
-            }
-        }
+pub(super) fn run(bench: &mut Bench, rows: &SizedRows<Row>) {
+    for (row, nodes, title) in rows.titled() {
+        bench.row(&title, 1, &[], |turn| measure(turn, nodes, row));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use crate::load::{Load, Record, Waits, timed};
 use crate::report::Target::{AtLeast, AtMost};
 use crate::report::{Report, Target, millis, per};
 use crate::support::wait_until;
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Contender, Rows, Turn};
 
 const NODES: usize = 3;
 const SIXTEEN_LARGE: Producers = Producers::eager(16, 16, Batch::kilobytes(1000));
@@ -27,14 +27,8 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// The time that the backups get to store what was acknowledged.
 const DRAIN_LIMIT: Duration = Duration::from_secs(15);
 
-#[derive(Args)]
-pub(crate) struct Network {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// 16 producers of 1 MB batches on 16 partitions; 100 Mbit/s, 2 ms; beside NATS
     #[value(name = "bulk-1mb")]
     Bulk1,
@@ -64,15 +58,13 @@ enum Row {
     NewTopic,
 }
 
-impl Network {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            let rival = match row {
-                Row::Bulk1 | Row::Far | Row::Stalls => Rival::Nats,
-                _ => Rival::None,
-            };
-            bench.row(&title, 1, rival, |turn| measure(turn, row));
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        let rivals: &[_] = match row {
+            Row::Bulk1 | Row::Far | Row::Stalls => &[Contender::Nats],
+            _ => &[],
+        };
+        bench.row(&title, 1, rivals, |turn| measure(turn, row));
     }
 }
 

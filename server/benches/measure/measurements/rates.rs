@@ -11,7 +11,7 @@ use iggy::prelude::{
 use serde_json::json;
 
 use crate::fixture::ceiling::Ceiling;
-use crate::fixture::cluster::Cluster;
+use crate::fixture::cluster::{Cluster, durability};
 use crate::fixture::official::{self, Transport};
 use crate::fixture::store::Rules;
 use crate::fixture::usage::Usage;
@@ -20,17 +20,15 @@ use crate::load::{Client, Load, Outcome, Pace};
 use crate::report::{Report, millis, per};
 use crate::support::deployment::{LOG_FILES, Listener};
 use crate::support::sdk::named;
-use crate::turns::{Bench, Contender, Rival, Sizes, Turn, titled};
+use crate::turns::{Bench, Contender, SizedRows, Turn};
 
 /// The bytes of a segment with `--steady`, and how many full ones retention leaves.
 const STEADY: (u64, usize) = (64 << 20, 2);
 
 #[derive(Args)]
 pub(crate) struct Rates {
-    /// All by default
-    rows: Vec<Row>,
     #[command(flatten)]
-    sizes: Sizes,
+    rows: SizedRows<Row>,
     /// Measure a second pass, while retention frees the pages that the page cache takes
     #[arg(long)]
     steady: bool,
@@ -86,13 +84,10 @@ fn topic(client: u64) -> String {
 impl Rates {
     pub(super) fn run(&self, bench: &mut Bench) {
         bench.print_probes();
-        for nodes in self.sizes.each() {
-            for (row, title) in titled(&self.rows) {
-                let title = format!("{title}; {nodes} node(s)");
-                bench.row(&title, 3, Rival::Ceiling, |turn| {
-                    self.turn(turn, nodes, row)
-                });
-            }
+        for (row, nodes, title) in self.rows.titled() {
+            bench.row(&title, 3, &[Contender::Ceiling], |turn| {
+                self.turn(turn, nodes, row)
+            });
         }
     }
 
@@ -127,12 +122,7 @@ impl Rates {
             Transport::Tcp | Transport::Tls | Transport::Http => &[Listener::Http],
         };
         let mut cluster = Cluster::launch(turn, &setting);
-        let durability = if rules.is_persisted {
-            "persisted"
-        } else {
-            "replicated"
-        };
-        let mut settings = json!({ "options": { "durability": durability } });
+        let mut settings = durability(rules.is_persisted);
         if let Some((bytes, segments)) = rules.retention {
             settings["options"]["segment_size"] = json!(bytes.to_string());
             settings["max_topic_size"] = json!(bytes * segments as u64);

@@ -23,13 +23,10 @@ use crate::load::{Blocking, Load, Pace};
 use crate::report::Report;
 use crate::support::polled::RawPolled;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::turns::{Bench, Rival, Sizes, Turn, titled};
+use crate::turns::{Bench, Contender, SizedRows, Turn};
 
 /// The messages are written in such batches.
-const WRITTEN: Batch = Batch {
-    messages: 100,
-    ..Batch::SMALL
-};
+const WRITTEN: Batch = Batch::new(100, 100);
 const WRITERS: usize = 4;
 /// The pause after an empty reply.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -38,10 +35,8 @@ const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 pub(crate) struct Reads {
-    /// All by default
-    rows: Vec<Row>,
     #[command(flatten)]
-    sizes: Sizes,
+    rows: SizedRows<Row>,
     /// The numbers of messages that a reader asks for at once; the best counts for each system
     #[arg(long, value_delimiter = ',')]
     #[arg(default_value = "100,1000,3000,10000,30000,100000")]
@@ -80,11 +75,10 @@ trait Source {
 impl Reads {
     pub(super) fn run(&self, bench: &mut Bench) {
         bench.print_probes();
-        for nodes in self.sizes.each() {
-            for (row, title) in titled(&self.rows) {
-                let title = format!("{title}; {nodes} node(s)");
-                bench.row(&title, 3, Rival::Nats, |turn| self.turn(turn, nodes, row));
-            }
+        for (row, nodes, title) in self.rows.titled() {
+            bench.row(&title, 3, &[Contender::Nats], |turn| {
+                self.turn(turn, nodes, row)
+            });
         }
     }
 
@@ -95,9 +89,9 @@ impl Reads {
             Row::Readers => (200, 1, 200),
         };
         let (mut source, pids): (Box<dyn Source>, _) = if turn.is_of_nats() {
-            let mut nats = Nats::launch(&Setting::of(nodes));
+            let mut nats = Nats::launch(&Setting::of(nodes), false);
             nats.create_topic(TOPIC, partitions);
-            let pids = nats.pids();
+            let pids = nats.processes.servers().pids;
             (Box::new(nats), pids)
         } else {
             let mut cluster = Cluster::launch(turn, &Setting::of(nodes));
@@ -339,10 +333,9 @@ impl Source for Nats {
 
 /// Connects to the consumer's leader, so that no message takes a second hop.
 fn puller(nats: &Nats, leader: usize, consumer: &str, batch: u32) -> Fetch {
-    let mut client = nats.connect(leader);
-    let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{TOPIC}.{consumer}");
+    let (mut client, consumer) = (nats.connect(leader), consumer.to_owned());
     Box::new(move |numbers| {
-        let pulled = client.pull(&subject, batch, |payload| numbers.push(number_in(payload)));
+        let pulled = client.pull(&consumer, batch, |payload| numbers.push(number_in(payload)));
         pulled.expect("a pull");
     })
 }

@@ -20,7 +20,7 @@ use crate::support::deployment::{Deployment, LIMIT, Setup, memory_of, success};
 use crate::support::ports::ClaimedPort;
 use crate::support::web::{self, WebRequest};
 use crate::support::{PASSWORD, TestFolder, wait_until};
-use crate::turns::{Bench, Rival, Turn};
+use crate::turns::{Bench, Turn};
 
 const PARTITIONS: u64 = 100;
 const INTERVAL: (&str, Duration) = ("10s", Duration::from_secs(10));
@@ -124,7 +124,7 @@ fn start_of(generation: &str) -> SystemTime {
 
 pub(super) fn run(bench: &mut Bench, megabytes: u64) {
     let title = format!("resize with {megabytes} MB");
-    bench.row(&title, 1, Rival::None, |turn| measure(turn, megabytes));
+    bench.row(&title, 1, &[], |turn| measure(turn, megabytes));
 }
 
 fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {

@@ -6,30 +6,24 @@ use std::time::{Duration, Instant};
 
 use biplane_wire::request::CreateStream;
 use biplane_wire::{Codec as _, Name, Operation, Options};
-use clap::{Args, ValueEnum};
-use serde_json::json;
+use clap::ValueEnum;
+use serde_json::Value;
 
-use crate::fixture::cluster::Cluster;
+use crate::fixture::cluster::{Cluster, durability};
 use crate::fixture::producer::Batch;
 use crate::fixture::{STREAM, Setting, System as _, TOPIC};
 use crate::load::{Blocking, Load, Pace, Waits, timed};
 use crate::report::Target::AtMost;
 use crate::report::{Report, millis};
-use crate::turns::{Bench, Rival, Turn, titled};
+use crate::turns::{Bench, Rows, Turn};
 
 const SYNC_TIME: Duration = Duration::from_millis(5);
 const SAMPLES: usize = 21;
 /// A refused send is repeated at once, so that the pauses do not count as the nodes' time.
 const BRISK: Pace = Pace::Pausing(Duration::from_millis(1));
 
-#[derive(Args)]
-pub(crate) struct SlowDisk {
-    /// All by default
-    rows: Vec<Row>,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
-enum Row {
+pub(crate) enum Row {
     /// a login, a new stream and `persisted` sends of 100 kB; syncs of 5 ms
     Requests,
     /// each of 1,000 new `replicated` partitions takes a send; syncs of 5 ms
@@ -42,11 +36,9 @@ enum Row {
     Steady,
 }
 
-impl SlowDisk {
-    pub(super) fn run(&self, bench: &mut Bench) {
-        for (row, title) in titled(&self.rows) {
-            bench.row(&title, 1, Rival::None, |turn| measure(turn, row));
-        }
+pub(super) fn run(bench: &mut Bench, rows: &Rows<Row>) {
+    for (row, title) in rows.titled() {
+        bench.row(&title, 1, &[], |turn| measure(turn, row));
     }
 }
 
@@ -58,24 +50,17 @@ fn measure(turn: &Turn<'_>, row: Row) -> Report {
     let partitions = turn.scaled(1000) as u32;
     match row {
         Row::Requests => requests(cluster),
-        Row::NewReplicated => new_partitions(cluster, "replicated", partitions),
-        Row::NewPersisted => new_partitions(cluster, "persisted", partitions),
+        Row::NewReplicated => new_partitions(cluster, &durability(false), partitions),
+        Row::NewPersisted => new_partitions(cluster, &durability(true), partitions),
         Row::Kill => kill_after_new_partitions(cluster, partitions),
         Row::Steady => steady_load(cluster, partitions, turn.window(16)),
     }
 }
 
-fn request_topic(cluster: &mut Cluster, topic: &str, durability: &str, partitions: u32) {
-    let settings = json!({ "options": { "durability": durability } });
-    cluster.request_topic(topic, partitions, &settings);
-}
-
 /// Producers that stay with the primary, however long it refuses while it opens partitions.
 fn producers(cluster: &Cluster, count: u32, partitions: u32, bytes: usize) -> Vec<Blocking> {
-    let mut batch = Batch::SMALL;
-    batch.payload_bytes = bytes;
     let connect = |_| {
-        let mut producer = cluster.raw_producer(TOPIC, batch);
+        let mut producer = cluster.raw_producer(TOPIC, Batch::new(1, bytes));
         producer.refusal_limit = Duration::MAX;
         producer.over(partitions)
     };
@@ -96,7 +81,7 @@ fn sync_times(cluster: &Cluster, mut sample: impl FnMut() -> Duration) -> f64 {
 }
 
 fn requests(cluster: &mut Cluster) -> Report {
-    request_topic(cluster, TOPIC, "persisted", 32);
+    cluster.request_topic(TOPIC, 32, &durability(true));
     let mut creator = cluster.client();
     // The sessions stay, because the end of one takes syncs too.
     let mut sessions = Vec::new();
@@ -131,10 +116,10 @@ fn requests(cluster: &mut Cluster) -> Report {
         .check("sends to 32 partitions, sync times", many, AtMost(3.0))
 }
 
-fn new_partitions(cluster: &mut Cluster, durability: &str, partitions: u32) -> Report {
+fn new_partitions(cluster: &mut Cluster, settings: &Value, partitions: u32) -> Report {
     let mut clients = producers(cluster, partitions.div_ceil(4), partitions, 8);
     let time = timed(|| {
-        request_topic(cluster, TOPIC, durability, partitions);
+        cluster.request_topic(TOPIC, partitions, settings);
         Load::run(&mut clients, BRISK, partitions.into());
     });
     Report::default().check("time, s", time.as_secs_f64(), AtMost(5.0))
@@ -145,7 +130,7 @@ fn kill_after_new_partitions(cluster: &mut Cluster, partitions: u32) -> Report {
     let pace = Pace::Pausing(Duration::from_millis(5));
     let load = Load::start(producers(cluster, 1, 1, 8), pace);
     thread::sleep(Duration::from_secs(1));
-    request_topic(cluster, "new", "persisted", partitions);
+    cluster.request_topic("new", partitions, &durability(true));
     thread::sleep(Duration::from_secs(5));
     cluster.nodes.kill_all();
     let times: Vec<Instant> = load.record().acknowledgements().collect();
@@ -166,7 +151,7 @@ fn steady_load(cluster: &mut Cluster, partitions: u32, window: Duration) -> Repo
     const PROBE_PAUSE: Duration = Duration::from_millis(100);
     cluster.delay_syncs(2 * SYNC_TIME);
     let mut clients = producers(cluster, partitions.div_ceil(4), partitions, 8);
-    request_topic(cluster, TOPIC, "replicated", partitions);
+    cluster.request_topic(TOPIC, partitions, &durability(false));
     let mut send_to_each = || timed(|| drop(Load::run(&mut clients, BRISK, partitions.into())));
     let highest = |name: &str, labels: &[&str]| {
         let of_node = |node| cluster.counter(node, name, labels);

@@ -14,7 +14,7 @@ use crate::fixture::usage::Usage;
 use crate::fixture::{STREAM, Setting, System as _};
 use crate::load::Waits;
 use crate::report::{Report, Target, millis};
-use crate::turns::{Bench, Rival, Turn};
+use crate::turns::{Bench, Turn};
 
 const PARTITIONS: u32 = 16;
 const IDLE_WORKERS: usize = 500;
@@ -28,7 +28,7 @@ const BATCH: usize = 100;
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub(super) fn run(bench: &mut Bench) {
-    bench.row("workers", 3, Rival::None, measure);
+    bench.row("workers", 3, &[], measure);
 }
 
 /// A connection that is kept alive, as a worker's is.

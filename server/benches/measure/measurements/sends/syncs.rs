@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::Storage;
-use crate::fixture::disk::{CLOUD_VOLUME, Disk};
+use crate::fixture::disk::Disk;
 use crate::load::{Waits, timed};
 use crate::support::TestFolder;
 
@@ -18,14 +18,14 @@ const SAMPLES: u64 = 200;
 pub(super) fn print(storage: Storage) {
     let parent = TestFolder::new();
     let mount_point = parent.path().join("volume");
-    let volume = (storage == Storage::Cloud).then(|| Disk::mount(mount_point.clone()));
+    let volume = storage.limits().map(|_| Disk::mount(mount_point.clone()));
     let folder = match volume {
         Some(_) => mount_point.as_path(),
         None => parent.path(),
     };
     let files = ["first", "second"].map(|name| preallocated(&folder.join(name)));
-    if let Some(volume) = &volume {
-        volume.limit_to(CLOUD_VOLUME).expect("the disk runs");
+    if let Some((volume, limits)) = volume.as_ref().zip(storage.limits()) {
+        volume.limit_to(limits).expect("the disk runs");
     }
     let [one, parallel, sequence] = sample(&files).map(|times| {
         let median = Waits::from_iter(times).percentile(50);
