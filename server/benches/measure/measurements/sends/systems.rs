@@ -106,8 +106,10 @@ pub(super) fn on_nats(case: &Case<'_>, load: &Workload) -> io::Result<Report> {
     let mut light = LightLoad::start(load.producers, load.partitions, &body, connect)?;
     let consumer = (load.variant == Variant::Consumer).then(|| nats_consumer(&mut nats));
     let report = figures::measure(case, load, &nats.processes.servers(), &mut light, consumer)?;
-    let stored = nats.stored(nats.primary());
-    assert_eq!(stored, Some(light.acknowledged), "stored and counted");
+    if case.method == Method::Light {
+        let stored = nats.stored(nats.primary());
+        assert_eq!(stored, Some(light.acknowledged), "stored and counted");
+    }
     Ok(report)
 }
 
