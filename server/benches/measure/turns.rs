@@ -11,6 +11,7 @@ use clap::{Args, ValueEnum, value_parser};
 use crate::fixture::{kafka, nats};
 use crate::probe::Probes;
 use crate::report::{self, Report};
+use crate::support::deployment::Setup;
 use crate::support::server::program_under_test;
 
 #[derive(Args)]
@@ -187,6 +188,15 @@ impl Turn<'_> {
     pub(crate) fn new_program(&self) -> PathBuf {
         let given = self.common.binary.clone();
         given.unwrap_or_else(program_under_test)
+    }
+
+    /// Nodes of this turn's server, with default timers.
+    pub(crate) fn setup(&self, nodes: usize) -> Setup {
+        Setup {
+            timers: "",
+            program: self.program(),
+            ..Setup::new(nodes)
+        }
     }
 
     /// The measured time.

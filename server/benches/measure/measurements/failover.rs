@@ -14,7 +14,7 @@ use crate::load::{Client, Load, Outcome, Pace, Setback, block_on};
 use crate::official_client::balancer::Haproxy;
 use crate::official_client::site::{Fault, Site};
 use crate::report::{Report, Target};
-use crate::support::deployment::{LIMIT, Setup};
+use crate::support::deployment::LIMIT;
 use crate::support::durability;
 use crate::support::sdk::{self, Application, named};
 use crate::support::wait_until;
@@ -129,12 +129,7 @@ fn each_transport(turn: &Turn<'_>, has_front: bool, fault: Fault, outage: Durati
 
 /// Starts the nodes of the tests of a front, with default timers and these topics.
 fn start(turn: &Turn<'_>, has_front: bool, topics: &[(&str, Durability)], each: u32) -> Site {
-    let setup = Setup {
-        timers: "",
-        program: turn.program(),
-        ..Setup::new(3)
-    };
-    let mut site = Site::start_from(setup, has_front);
+    let mut site = Site::start_from(turn.setup(3), has_front);
     if has_front {
         site.balance(&Haproxy::find());
     }

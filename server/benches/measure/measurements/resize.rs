@@ -16,7 +16,7 @@ use crate::report::{Report, Target, per};
 use crate::steps::{FOLLOWED, Resize, cluster};
 use crate::support::background::Background;
 use crate::support::checker::Duplicates;
-use crate::support::deployment::{Deployment, LIMIT, Setup, memory_of, success};
+use crate::support::deployment::{Deployment, LIMIT, memory_of, success};
 use crate::support::ports::ClaimedPort;
 use crate::support::web::{self, WebRequest};
 use crate::support::{PASSWORD, TestFolder, wait_until};
@@ -28,14 +28,6 @@ const SECONDS: Target = Target::AtMost(10.0);
 /// For the first copy.
 const COPY_LIMIT: Duration = Duration::from_secs(3600);
 const KEY: &str = "benchmark";
-
-fn with_default_timers(turn: &Turn<'_>, nodes: usize) -> Setup {
-    Setup {
-        timers: "",
-        program: turn.program(),
-        ..Setup::new(nodes)
-    }
-}
 
 struct Minio {
     _process: Background,
@@ -72,7 +64,7 @@ impl Minio {
 
     /// Returns when the standbys are as far as they get, just before the next run.
     fn follow(&self, turn: &Turn<'_>, old: Deployment, nodes: usize) -> Resize {
-        let mut resize = Resize::new(old, with_default_timers(turn, nodes), 1);
+        let mut resize = Resize::new(old, turn.setup(nodes), 1);
         resize.backup = format!("s3://bucket/to-{nodes}").into();
         resize.interval = INTERVAL.0;
         resize.variables = vec![
@@ -129,7 +121,7 @@ pub(super) fn run(bench: &mut Bench, megabytes: u64) {
 
 fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {
     let minio = Minio::start();
-    let mut first = cluster(with_default_timers(turn, 1), None);
+    let mut first = cluster(turn.setup(1), None);
     first.start_all();
     first.wait_all_ready();
     fill(&first, megabytes);
