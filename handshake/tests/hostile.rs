@@ -69,20 +69,30 @@ fn every_bit_of_every_relevant_field_is_covered() {
     }
 }
 
+/// Bytes that the seed fixes.
+fn random(seed: u64) -> blake3::OutputReader {
+    blake3::Hasher::new()
+        .update(&seed.to_le_bytes())
+        .finalize_xof()
+}
+
 #[test]
 fn random_frames_end_in_a_reason_and_never_in_an_authenticated_peer() {
     println!("seed {SEED:#x}; change SEED in tests/hostile.rs to try another");
-    let mut prng = Prng::new(SEED);
+    let mut random = random(SEED);
     for round in 0..20_000 {
-        let mut bytes = vec![0; prng.below(600)];
-        prng.fill(&mut bytes);
+        let mut draws = [0; 5];
+        random.fill(&mut draws);
+        let [low, high, command, replica, flag] = draws;
+        let mut bytes = vec![0; usize::from(u16::from_le_bytes([low, high]) % 600)];
+        random.fill(&mut bytes);
         // Half of the frames get past the first checks, so that the later ones are reached, too.
         if bytes.len() >= 256 && round % 2 == 0 {
             bytes[48..52].copy_from_slice(&256_u32.to_le_bytes());
-            bytes[60] = 14 + prng.below(3) as u8;
-            bytes[61] = prng.below(3) as u8;
+            bytes[60] = 14 + command % 3;
+            bytes[61] = replica % 3;
             bytes[32..48].copy_from_slice(&node(0).cluster.to_bytes());
-            bytes[192] = prng.below(2) as u8;
+            bytes[192] = flag % 2;
         }
         let (first, waiting) = hello(dialer(keys(S1), Channel::Plaintext));
         assert!(waiting.on_challenge(&bytes).is_err());
@@ -105,9 +115,8 @@ fn random_frames_end_in_a_reason_and_never_in_an_authenticated_peer() {
 fn same_inputs_give_the_same_frames() {
     println!("seed {SEED:#x}");
     let run = |seed| {
-        let mut prng = Prng::new(seed);
         let mut exporter = [0; 32];
-        prng.fill(&mut exporter);
+        random(seed).fill(&mut exporter);
         connect(
             dialer(keys(S1), tls(exporter)),
             acceptor(keys(S1), tls(exporter)),

@@ -12,8 +12,7 @@ use crate::support::Rig;
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
-    let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-    digits.chunks(2).map(pair).collect()
+    hex::decode(digits).unwrap()
 }
 
 /// BLAKE3("iggy-cluster")[0..16], chapter 01 section 16.

@@ -9,6 +9,8 @@ use biplane_journal::{
     ReplayError,
 };
 
+use crate::support::Prng;
+
 const LOGS: u64 = 4;
 
 fn path(text: &str) -> DiskPath {
@@ -17,22 +19,6 @@ fn path(text: &str) -> DiskPath {
 
 fn log_path(log: u64) -> DiskPath {
     path(&format!("p{log}/prepares.wal"))
-}
-
-struct Prng(u64);
-
-impl Prng {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % limit
-    }
-
-    fn bytes(&mut self, len: u64) -> Vec<u8> {
-        (0..len).map(|_| self.below(256) as u8).collect()
-    }
 }
 
 /// A log: what it surely holds, and what it will hold once the request under way is answered.
@@ -211,7 +197,7 @@ fn number(name: &str, default: u64) -> u64 {
 
 /// Several lives of one disk, each ended by a crash at a drawn step with drawn fates.
 fn lives(seed: u64) -> u64 {
-    let mut prng = Prng(seed);
+    let mut prng = Prng::new(seed);
     let (mut disk, mut logs) = fresh();
     let mut answered = 0;
     for life in 0..6 {
@@ -261,7 +247,7 @@ fn what_was_answered_survives_any_crash_and_nothing_old_comes_back() {
 #[test]
 fn every_step_of_two_turns_can_be_the_last() {
     let script = |steps: u64| {
-        let mut prng = Prng(11);
+        let mut prng = Prng::new(11);
         let (disk, logs) = fresh();
         let mut rig = Rig::start(disk, logs, 99);
         let mut left = steps;

@@ -9,8 +9,7 @@ use biplane_journal::{
 use biplane_wire::{Checksum, Message, Op};
 
 use crate::support::{
-    PARTITION, checksum, every_crash, fates_with_holes, file_of, partition_config,
-    prepare_with_body, summary,
+    PARTITION, chain_with, every_crash, fates_with_holes, file_of, partition_config, summary,
 };
 
 /// Bytes of a body that is gathered, and of one that is too large for that.
@@ -32,13 +31,8 @@ fn read(disk: &MemoryDisk) -> Recovered {
 }
 
 fn prepares(sizes: &[usize]) -> Vec<Message> {
-    let mut parent = Checksum::ZERO;
-    let next = |(op, size): (u64, &usize)| {
-        let prepare = prepare_with_body(PARTITION, op, parent, &vec![7; *size]);
-        parent = checksum(&prepare);
-        prepare
-    };
-    (1..).zip(sizes).map(next).collect()
+    let body = |op| vec![7; sizes[op as usize - 1]];
+    chain_with(PARTITION, Checksum::ZERO, 1..=sizes.len() as u64, body)
 }
 
 fn fail(disk: &mut MemoryDisk, verb: DiskVerb, path: &DiskPath, kind: DiskErrorKind) {

@@ -66,13 +66,7 @@ const WITNESS_STATES: [Witness; 6] = [
 /// Prepares of equal length, whose bodies contain a whole sector.
 fn prepares(group: GroupId) -> Vec<Message> {
     let body: Vec<u8> = (0..1100).map(|at| (at % 251) as u8 + 1).collect();
-    let mut parent = Checksum::ZERO;
-    let next = |op| {
-        let prepare = prepare_with_body(group, op, parent, &body);
-        parent = checksum(&prepare);
-        prepare
-    };
-    (1..=RECORDS as u64).map(next).collect()
+    chain_with(group, Checksum::ZERO, 1..=RECORDS as u64, |_| body.clone())
 }
 
 fn record_bytes(config: &WalConfig, index: usize, state: Record) -> Vec<u8> {

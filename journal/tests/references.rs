@@ -16,12 +16,7 @@ fn bodies() -> DiskPath {
 }
 
 fn prepares() -> Vec<Message> {
-    let mut parent = Checksum::ZERO;
-    Vec::from_iter((1..=3).map(|op| {
-        let prepare = prepare_with_body(PARTITION, op, parent, &[op as u8; BODY]);
-        parent = checksum(&prepare);
-        prepare
-    }))
+    chain_with(PARTITION, Checksum::ZERO, 1..=3, |op| vec![op as u8; BODY])
 }
 
 fn read(disk: &MemoryDisk, floor: u64) -> Recovered {

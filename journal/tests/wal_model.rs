@@ -12,18 +12,6 @@ use crate::support::*;
 
 const CASES: u64 = 400;
 
-/// xorshift64*: small, seeded, the same everywhere.
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % bound
-    }
-}
-
 /// What the log has been told and has promised.
 #[derive(Default)]
 struct Model {
@@ -69,7 +57,7 @@ impl Model {
 
 struct Case {
     seed: u64,
-    draw: Draw,
+    draw: Prng,
     config: WalConfig,
     rig: Rig,
     model: Model,
@@ -83,7 +71,7 @@ impl Case {
             partition_config()
         };
         let rig = Rig::new(&config);
-        let draw = Draw(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let draw = Prng::new(seed);
         Self {
             seed,
             draw,
@@ -271,7 +259,7 @@ impl Case {
     }
 }
 
-fn fate(draw: &mut Draw, change: &Unsynced) -> Fate {
+fn fate(draw: &mut Prng, change: &Unsynced) -> Fate {
     match draw.below(3) {
         0 => Fate::Keep,
         1 => Fate::Lose,

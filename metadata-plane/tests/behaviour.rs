@@ -19,6 +19,22 @@ fn ok(state: &mut MetadataState, operation: Operation, body: &[u8]) {
     assert_eq!(code(state, operation, body), 0, "{operation}");
 }
 
+/// In stream 0.
+fn add_topic(state: &mut MetadataState, topic: &str, partitions: u32) {
+    let body = plain_topic(0, topic, partitions);
+    ok(state, Op::CreateTopicWithAssignments, &body);
+}
+
+/// In the first topic.
+fn add_group(state: &mut MetadataState, group: &str) {
+    ok(state, Op::CreateConsumerGroup, &create_group(0, 0, group));
+}
+
+fn add_member(state: &mut MetadataState, group: u32, client: u128, in_flight: &[u32]) {
+    let body = join(0, 0, group, client, in_flight);
+    ok(state, Op::JoinConsumerGroup, &body);
+}
+
 fn stream_id(state: &MetadataState, stream: &str) -> u32 {
     state
         .streams()
@@ -50,40 +66,16 @@ fn freed_ids_are_used_again_lowest_first() {
 fn group_ids_are_never_used_again_within_a_topic() {
     let mut state = fresh();
     ok(&mut state, Op::CreateStream, &name("s"));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", 1),
-    );
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "g"),
-    );
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "h"),
-    );
+    add_topic(&mut state, "t", 1);
+    add_group(&mut state, "g");
+    add_group(&mut state, "h");
     ok(&mut state, Op::DeleteConsumerGroup, &group(0, 0, 1));
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "k"),
-    );
+    add_group(&mut state, "k");
     let topic = state.streams().topic_by_id(0, 0).expect("there");
     assert_eq!(topic.groups().keys().copied().collect::<Vec<_>>(), [0, 2]);
     ok(&mut state, Op::DeleteTopic, &cat(&[&id(0), &id(0)]));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", 1),
-    );
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "g"),
-    );
+    add_topic(&mut state, "t", 1);
+    add_group(&mut state, "g");
     let topic = state.streams().topic_by_id(0, 0).expect("there");
     assert_eq!(topic.groups().keys().copied().collect::<Vec<_>>(), [0]);
 }
@@ -92,11 +84,7 @@ fn group_ids_are_never_used_again_within_a_topic() {
 fn partitions_come_and_go_at_the_end() {
     let mut state = fresh();
     ok(&mut state, Op::CreateStream, &name("s"));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", 3),
-    );
+    add_topic(&mut state, "t", 3);
     ok(&mut state, Op::DeletePartitions, &partitions(0, &id(0), 2));
     let body = assigned_partitions(&partitions(0, &id(0), 1), 1, 9, 4);
     let applied = apply(&mut state, Op::CreatePartitionsWithAssignments, &body);
@@ -129,11 +117,7 @@ fn partitions_come_and_go_at_the_end() {
 fn watermark_never_falls_and_a_purge_clears_it() {
     let mut state = fresh();
     ok(&mut state, Op::CreateStream, &name("s"));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", 1),
-    );
+    add_topic(&mut state, "t", 1);
     let partition =
         |state: &MetadataState| state.streams().topic_by_id(0, 0).expect("there").partitions[0];
     ok(&mut state, Op::TruncatePartition, &truncate(0, 0, 0, 10));
@@ -155,19 +139,11 @@ fn purge_of_nothing_is_no_new_revision() {
     let mut state = fresh();
     ok(&mut state, Op::CreateStream, &name("s"));
     ok(&mut state, Op::PurgeStream, &id(0));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", 0),
-    );
+    add_topic(&mut state, "t", 0);
     ok(&mut state, Op::PurgeStream, &id(0));
     ok(&mut state, Op::PurgeTopic, &cat(&[&id(0), &id(0)]));
     assert_eq!(state.streams().revision(), 1);
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "u", 2),
-    );
+    add_topic(&mut state, "u", 2);
     let applied = apply(&mut state, Op::PurgeStream, &id(0));
     assert_eq!(applied.topology.len(), 2);
     assert_eq!(state.streams().revision(), 3, "once for all partitions");
@@ -206,16 +182,8 @@ fn picture(state: &MetadataState) -> String {
 fn group_of(partition_count: u32) -> MetadataState {
     let mut state = fresh();
     ok(&mut state, Op::CreateStream, &name("s"));
-    ok(
-        &mut state,
-        Op::CreateTopicWithAssignments,
-        &plain_topic(0, "t", partition_count),
-    );
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "g"),
-    );
+    add_topic(&mut state, "t", partition_count);
+    add_group(&mut state, "g");
     state
 }
 
@@ -293,11 +261,7 @@ fn cooperative_hand_over_follows_the_worked_example() {
 fn excess_is_taken_from_the_end_of_the_list() {
     let mut state = group_of(7);
     for letter in ['A', 'B', 'C'] {
-        ok(
-            &mut state,
-            Op::JoinConsumerGroup,
-            &join(0, 0, 0, member(letter), &[]),
-        );
+        add_member(&mut state, 0, member(letter), &[]);
     }
     assert_eq!(picture(&state), "3 0:A[0,1,2] 1:B[6,5] 2:C[3,4]");
     let body = assigned_partitions(&partitions(0, &id(0), 2), 2, 8, 0);
@@ -309,11 +273,7 @@ fn excess_is_taken_from_the_end_of_the_list() {
 fn member_without_a_share_stays_idle() {
     let mut state = group_of(2);
     for letter in ['A', 'B', 'C'] {
-        ok(
-            &mut state,
-            Op::JoinConsumerGroup,
-            &join(0, 0, 0, member(letter), &[]),
-        );
+        add_member(&mut state, 0, member(letter), &[]);
     }
     assert_eq!(picture(&state), "3 0:A[0] 1:B[1] 2:C[]");
 }
@@ -321,16 +281,8 @@ fn member_without_a_share_stays_idle() {
 #[test]
 fn revocation_towards_a_member_that_left_deals_everything_out_again() {
     let mut state = group_of(2);
-    ok(
-        &mut state,
-        Op::JoinConsumerGroup,
-        &join(0, 0, 0, member('A'), &[]),
-    );
-    ok(
-        &mut state,
-        Op::JoinConsumerGroup,
-        &join(0, 0, 0, member('B'), &[1]),
-    );
+    add_member(&mut state, 0, member('A'), &[]);
+    add_member(&mut state, 0, member('B'), &[1]);
     assert_eq!(picture(&state), format!("2 0:A[0,1]{{1>1,{TS}}} 1:B[]"));
     assert_eq!(state.pending_revocations().count(), 1);
     ok(
@@ -354,21 +306,9 @@ fn revocation_towards_a_member_that_left_deals_everything_out_again() {
 #[test]
 fn removal_of_a_client_touches_its_groups_alone() {
     let mut state = group_of(2);
-    ok(
-        &mut state,
-        Op::CreateConsumerGroup,
-        &create_group(0, 0, "h"),
-    );
-    ok(
-        &mut state,
-        Op::JoinConsumerGroup,
-        &join(0, 0, 0, member('A'), &[]),
-    );
-    ok(
-        &mut state,
-        Op::JoinConsumerGroup,
-        &join(0, 0, 1, member('B'), &[]),
-    );
+    add_group(&mut state, "h");
+    add_member(&mut state, 0, member('A'), &[]);
+    add_member(&mut state, 1, member('B'), &[]);
     let revision = state.streams().revision();
     ok(
         &mut state,

@@ -3,12 +3,12 @@
 //! The disk answers at once and keeps nothing: what is measured is the plane. Each benchmark
 //! prints what it moved, so that a faster run that did less shows.
 
+#[path = "../tests/support/nothing.rs"]
+mod nothing;
+
 use std::hint::black_box;
 
-use biplane_journal::{
-    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskReply, DiskRequest,
-    DiskVerb, DiskView, ReadBytes,
-};
+use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest, ReadBytes};
 use biplane_partition_plane::{
     Conditions, Config, ConsumerKey, Coordination, Input, Limits, Log, Output, PartitionPlane,
     PollQuery, Strategy, TopicOptions,
@@ -19,29 +19,10 @@ use biplane_wire::{
 };
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
+use self::nothing::Nothing;
+
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
-
-struct Nothing;
-
-impl DiskView for Nothing {
-    fn len(&self, _: &DiskPath) -> Result<Option<u64>, DiskError> {
-        Ok(None)
-    }
-
-    fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
-        let path = path.clone();
-        Err(DiskError {
-            verb: DiskVerb::Read,
-            path,
-            kind: DiskErrorKind::NotFound,
-        })
-    }
-
-    fn list(&self, _: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        Ok(Vec::new())
-    }
-}
 
 fn complete(request: DiskRequest) -> Input {
     let DiskRequest { queue, token, op } = request;

@@ -3,20 +3,18 @@
 
 use std::ops::RangeInclusive;
 
-use biplane_journal::{
-    Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,
-};
-use biplane_partition_plane::{
-    DurabilityPolicy, Input, Limits, PartitionPlane, RecoveryOptions, Strategy, TopicOptions,
-};
+use biplane_journal::{DiskOp, DiskPath, DiskView, Fate, MemoryDisk};
+use biplane_partition_plane::{DurabilityPolicy, Limits, RecoveryOptions, Strategy, TopicOptions};
 use biplane_wire::GroupId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::support::host::Spec;
+use crate::support::steps::{
+    FOLDER, delete, file, lose_disk, plane, start, stop_cleanly, topic_of,
+};
 use crate::support::world::World;
 use crate::support::*;
 
-const FOLDER: &str = "streams/1/topics/2/partitions/3";
 const POLICIES: [DurabilityPolicy; 2] = [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
 /// Bytes of each batch.
 const BATCH: u64 = 2_000;
@@ -26,14 +24,6 @@ const MANY: u64 = 3 * BATCH;
 const MISSED: u64 = 50;
 const BACKUP: usize = 2;
 
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("{FOLDER}/{name}")).unwrap()
-}
-
-fn plane(world: &World, at: usize) -> &PartitionPlane {
-    world.nodes[at].plane.as_ref().unwrap()
-}
-
 fn send(world: &mut World, count: u64) {
     for _ in 0..count {
         world.send(&[vec![7; BATCH as usize - 256 - 48]]);
@@ -42,11 +32,7 @@ fn send(world: &mut World, count: u64) {
 
 /// Three replicas with synced batches, which no scrub reads after a restart.
 fn filled(durability: DurabilityPolicy, segment_size: u64, batches: u64) -> World {
-    let options = TopicOptions {
-        durability,
-        segment_size,
-        ..TopicOptions::default()
-    };
+    let options = topic_of(durability, segment_size);
     let limits = Limits {
         transfer_block_bytes: 4 << 10,
         read_chunk_bytes: 16 << 10,
@@ -62,30 +48,11 @@ fn filled(durability: DurabilityPolicy, segment_size: u64, batches: u64) -> Worl
     world
 }
 
-fn stop(world: &mut World, at: usize) {
-    world.step(at, Input::FlushAll);
-    world.settle();
-    assert!(plane(world, at).is_flushed());
-    world.crash(at, false);
-    world.nodes[at].options.stopped_cleanly = true;
-}
-
-fn start(world: &mut World, at: usize) {
-    world.boot(at);
-    world.nodes[at].options.stopped_cleanly = false;
-}
-
 fn restart(world: &mut World, at: usize, change: impl FnOnce(&mut MemoryDisk)) {
-    stop(world, at);
+    stop_cleanly(world, at);
     change(&mut world.nodes[at].disk);
     start(world, at);
     world.converge(2_000);
-}
-
-fn wipe(world: &mut World) {
-    world.crash(BACKUP, false);
-    world.nodes[BACKUP].disk = MemoryDisk::new();
-    world.nodes[BACKUP].refilled_revision = 7;
 }
 
 fn forget_costs(world: &mut World) {
@@ -116,7 +83,7 @@ fn assert_caught_up(world: &mut World) {
 
 /// The backup is stopped and misses `MISSED` batches, and the others restart before it is back.
 fn assert_cheap_catch_up(world: &mut World) {
-    stop(world, BACKUP);
+    stop_cleanly(world, BACKUP);
     send(world, MISSED);
     forget_costs(world);
     restart(world, 1, |_| {});
@@ -227,7 +194,7 @@ fn data_of_an_older_build_is_summed_on_demand_without_a_scrub() {
     for size in [ONE, MANY] {
         let mut world = filled(DurabilityPolicy::Replicated, size, 151);
         (0..3).for_each(|at| restart(&mut world, at, run_older_build));
-        stop(&mut world, BACKUP);
+        stop_cleanly(&mut world, BACKUP);
         send(&mut world, MISSED);
         forget_costs(&mut world);
         start(&mut world, BACKUP);
@@ -248,7 +215,7 @@ fn beside_an_older_peer_digests_spare_what_is_held() {
         for node in &mut world.nodes {
             node.conditions.features.segment_sums = false;
         }
-        stop(&mut world, BACKUP);
+        stop_cleanly(&mut world, BACKUP);
         send(&mut world, MISSED);
         start(&mut world, BACKUP);
         assert_caught_up(&mut world);
@@ -268,14 +235,14 @@ fn change_first_sum(disk: &mut MemoryDisk) {
 #[test]
 fn a_segment_with_another_sum_is_pulled_and_a_provider_corrects_a_wrong_one() {
     let mut world = filled(DurabilityPolicy::Replicated, MANY, 10);
-    stop(&mut world, BACKUP);
+    stop_cleanly(&mut world, BACKUP);
     change_first_sum(&mut world.nodes[BACKUP].disk);
     send(&mut world, MISSED);
     start(&mut world, BACKUP);
     assert_caught_up(&mut world);
     assert_eq!(world.nodes[BACKUP].cost.pulled, MANY + MISSED * BATCH);
     (0..2).for_each(|at| restart(&mut world, at, change_first_sum));
-    wipe(&mut world);
+    lose_disk(&mut world, BACKUP);
     start(&mut world, BACKUP);
     assert_caught_up(&mut world);
 }
@@ -283,7 +250,7 @@ fn a_segment_with_another_sum_is_pulled_and_a_provider_corrects_a_wrong_one() {
 #[test]
 fn damage_in_the_tail_of_a_provider_is_repaired_and_not_spread() {
     let mut world = filled(DurabilityPolicy::Replicated, ONE, 10);
-    stop(&mut world, BACKUP);
+    stop_cleanly(&mut world, BACKUP);
     send(&mut world, MISSED);
     assert!(
         world.nodes[0]
@@ -335,13 +302,13 @@ fn an_interrupted_refill_keeps_what_it_has() {
             world.cut.clear();
         },
         |world| {
-            stop(world, BACKUP);
+            stop_cleanly(world, BACKUP);
             send(world, 1);
             start(world, BACKUP);
         },
         |world| {
             let provider = world.primary().unwrap();
-            stop(world, provider);
+            stop_cleanly(world, provider);
             world.tick(300);
             start(world, provider);
             send(world, 1);
@@ -349,7 +316,7 @@ fn an_interrupted_refill_keeps_what_it_has() {
     ];
     for size in [ONE, MANY] {
         let mut world = filled(DurabilityPolicy::Replicated, size, 300);
-        wipe(&mut world);
+        lose_disk(&mut world, BACKUP);
         start(&mut world, BACKUP);
         for (quarter, interrupt) in (1..).zip(interruptions) {
             pull_at_least(&mut world, quarter * 70 * BATCH);
@@ -371,7 +338,7 @@ fn an_interrupted_refill_keeps_what_it_has() {
 fn a_power_cut_at_any_step_of_a_catch_up_leaves_what_the_next_one_completes() {
     for policy in POLICIES {
         let mut world = filled(policy, 12 * BATCH, 100);
-        stop(&mut world, BACKUP);
+        stop_cleanly(&mut world, BACKUP);
         let behind = world.nodes[BACKUP].disk.clone();
         send(&mut world, MISSED);
         let mut random = Random::new(seed("power cuts", 1));
@@ -436,14 +403,7 @@ fn a_start_has_the_scrub_rebuild_a_missing_index() {
     let index = file("00000000000000000016.index");
     restart(&mut world, BACKUP, |disk| {
         assert!(disk.get(&index).is_some());
-        disk.submit(DiskRequest {
-            queue: QueueId(0),
-            token: 0,
-            op: DiskOp::Remove {
-                path: index.clone(),
-            },
-        });
-        disk.poll().unwrap().result.unwrap();
+        delete(disk, &index);
         disk.crash_keeping_all();
         assert!(disk.get(&index).is_none());
     });
@@ -500,7 +460,7 @@ fn a_refill_of_many_partitions_waits_for_its_disk() {
         // So that no peer has the prepares for a repair.
         restart(&mut world, 1, |_| {});
         restart(&mut world, 0, |_| {});
-        wipe(&mut world);
+        lose_disk(&mut world, BACKUP);
         forget_costs(&mut world);
         world.hold_staging(BACKUP);
         world.nodes[BACKUP].options.transfer_memory_bytes = memory;
@@ -518,7 +478,7 @@ fn installs_of_many_partitions_share_the_memory_for_their_tails() {
     const MEMORY: u64 = 8 << 20;
     let (mut world, groups) = with_partitions(12);
     send_large(&mut world, &groups, 1..=1);
-    stop(&mut world, BACKUP);
+    stop_cleanly(&mut world, BACKUP);
     send_large(&mut world, &groups, 2..=5);
     restart(&mut world, 1, |_| {});
     restart(&mut world, 0, |_| {});

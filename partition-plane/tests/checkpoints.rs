@@ -1,13 +1,12 @@
 //! Partitions without a prepare log: where they restart, who is elected, and what is transferred.
 
-use std::ops::Range;
-
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk, QueueId};
+use biplane_journal::{Disk, MemoryDisk};
 use biplane_partition_plane::{
     CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, Input, Limits, LossCause, TopicOptions,
 };
 use biplane_wire::{Command, ReplicaId};
 
+use crate::support::steps::{delete, expect, file, filled, losses, send};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -15,28 +14,6 @@ const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 const SEGMENT: &str = "00000000000000000000.log";
 /// Twelve view change timeouts.
 const ABSENT_TICKS: u64 = 600;
-
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
-}
-
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
-/// Three replicas with `messages` messages, led by node 0.
-fn filled(messages: u64) -> World {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
-    send(&mut world, 0..messages);
-    world.converge(200);
-    world
-}
-
-fn send(world: &mut World, offsets: Range<u64>) {
-    for n in offsets {
-        assert_eq!(world.send(&[text(n)]), world.offset_of(n));
-    }
-}
 
 fn store(world: &mut World, request: u64, offset: u64) {
     let at = world.primary().unwrap();
@@ -65,14 +42,6 @@ fn start(world: &mut World, nodes: &[usize]) {
     world.settle();
 }
 
-fn remove(world: &mut World, at: usize, name: &str) {
-    let (queue, token, op) = (QueueId(1), 1, DiskOp::Remove { path: file(name) });
-    world.nodes[at]
-        .disk
-        .submit(DiskRequest { queue, token, op });
-    world.nodes[at].disk.poll().unwrap().result.unwrap();
-}
-
 fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
     let is_ready = |world: &World| {
         let mut planes = world.nodes.iter().filter_map(|it| it.plane.as_ref());
@@ -80,9 +49,8 @@ fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
     };
     assert!(world.run_until(3_000, is_ready), "{}", world.picture());
     world.converge(1_000);
-    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
     for at in 0..3 {
-        assert_eq!(world.all_messages(at), wanted, "node {at}");
+        expect(world, at, count);
         let stored = world.call(at, |plane, _| plane.stored_offsets(group()));
         assert_eq!(
             stored,
@@ -92,12 +60,6 @@ fn assert_all_hold(world: &mut World, count: u64, offset: Option<u64>) {
     }
 }
 
-fn losses(world: &mut World) -> Vec<LossCause> {
-    let planes = world.nodes.iter_mut().filter_map(|it| it.plane.as_mut());
-    let losses = planes.flat_map(|plane| plane.take_losses());
-    losses.map(|loss| loss.cause).collect()
-}
-
 fn staged_bytes(world: &World) -> u64 {
     let staged = file(&format!("{SEGMENT}.staging"));
     world.written.get(&staged).copied().unwrap_or(0)
@@ -105,7 +67,7 @@ fn staged_bytes(world: &World) -> u64 {
 
 #[test]
 fn stop_saves_an_op_that_the_replica_acknowledged_and_did_not_know_to_be_committed() {
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     stop(&mut world, 2);
     world.lost = vec![Command::Commit];
     send(&mut world, 3..4);
@@ -124,7 +86,7 @@ fn stop_saves_an_op_that_the_replica_acknowledged_and_did_not_know_to_be_committ
 fn stop_counts_only_for_the_start_that_follows_it() {
     let is_member =
         |world: &mut World| world.call(1, |it, _| it.replica(group()).unwrap().is_member());
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     stop(&mut world, 1);
     world.cut = vec![(0, 1), (2, 1)];
     start(&mut world, &[1]);
@@ -146,7 +108,7 @@ fn stop_counts_only_for_the_start_that_follows_it() {
 
 #[test]
 fn start_cuts_the_messages_and_offsets_that_its_last_checkpoint_does_not_cover() {
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     store(&mut world, 1, 1);
     world.tick(20);
     let earlier = world.nodes[1].disk.get(&file(CHECKPOINTS_FILE)).unwrap();
@@ -171,7 +133,7 @@ fn start_cuts_the_messages_and_offsets_that_its_last_checkpoint_does_not_cover()
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
-    let mut world = filled(10);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 10);
     (1..=1_500).for_each(|n| store(&mut world, n, n % 10));
     world.tick(600);
     let len = world.nodes[0]
@@ -189,7 +151,7 @@ fn file_of_checkpoints_stays_short_and_keeps_the_offsets() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn file_of_checkpoints_has_about_one_block_after_any_number_of_flushes() {
-    let mut world = filled(1);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 1);
     for offset in 1..60 {
         send(&mut world, offset..offset + 1);
         world.tick(600);
@@ -203,7 +165,7 @@ fn file_of_checkpoints_has_about_one_block_after_any_number_of_flushes() {
 
 #[test]
 fn quorum_that_may_have_forgotten_waits_for_the_third_replica() {
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     world.cut = vec![(0, 2), (1, 2)];
     send(&mut world, 3..4);
     world.crash(1, true);
@@ -218,7 +180,7 @@ fn quorum_that_may_have_forgotten_waits_for_the_third_replica() {
 
 #[test]
 fn replica_that_has_long_been_down_is_not_waited_for() {
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     world.crash(2, false);
     world.tick(ABSENT_TICKS);
     send(&mut world, 3..4);
@@ -233,7 +195,7 @@ fn replica_that_has_long_been_down_is_not_waited_for() {
 #[test]
 fn later_history_wins_over_a_member_with_a_longer_one() {
     for survivor in [1, 2] {
-        let mut world = filled(3);
+        let mut world = filled(3, DurabilityPolicy::Replicated, 3);
         world.tick(600);
         (0..5).for_each(|_| {
             world.send(&[b"lost".to_vec()]);
@@ -257,7 +219,7 @@ fn later_history_wins_over_a_member_with_a_longer_one() {
 #[test]
 fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_missing() {
     for behind in 0..3 {
-        let mut world = filled(50);
+        let mut world = filled(3, DurabilityPolicy::Replicated, 50);
         store(&mut world, 1, 10);
         stop(&mut world, behind);
         send(&mut world, 50..51);
@@ -265,7 +227,7 @@ fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_
         (0..3)
             .filter(|at| *at != behind)
             .for_each(|at| stop(&mut world, at));
-        (0..3).for_each(|at| remove(&mut world, at, CHECKPOINTS_FILE));
+        (0..3).for_each(|at| delete(&mut world.nodes[at].disk, &file(CHECKPOINTS_FILE)));
         start(&mut world, &[0, 1, 2]);
         assert_all_hold(&mut world, 51, Some(50));
         let whole = world.nodes[0].disk.get(&file(SEGMENT)).unwrap().len() as u64;
@@ -281,7 +243,7 @@ fn folders_without_checkpoints_agree_on_the_most_messages_and_copy_only_what_is_
 
 #[test]
 fn longer_segment_with_another_start_is_pulled_whole() {
-    let mut world = filled(3);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 3);
     // As beside an Apache Iggy peer: after a jump the new messages would have a segment of their
     // own.
     for node in &mut world.nodes {
@@ -319,7 +281,7 @@ fn kill_all_and_revert(world: &mut World, copies: [MemoryDisk; 2]) {
 #[test]
 fn old_copies_of_a_clean_stop_vouch_for_no_offset_of_a_killed_replica() {
     for kept in [3, 8] {
-        let mut world = filled(3);
+        let mut world = filled(3, DurabilityPolicy::Replicated, 3);
         let copies = copy_the_backups(&mut world);
         send(&mut world, 3..kept);
         world.tick(600);
@@ -340,10 +302,7 @@ fn old_copies_of_a_clean_stop_vouch_for_no_offset_of_a_killed_replica() {
 
 #[test]
 fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
-    let options = TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let options = TopicOptions::persisted();
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
     send(&mut world, 0..3);
     let copies = copy_the_backups(&mut world);
@@ -362,7 +321,7 @@ fn persisted_replica_gives_up_what_old_copies_have_replaced_without_it() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_removal_that_a_kill_of_all_replicas_interrupts_is_finished() {
     for completions in 0..12 {
-        let mut world = filled(3);
+        let mut world = filled(3, DurabilityPolicy::Replicated, 3);
         world.stalled = vec![2];
         world.spec.options.message_expiry = 1;
         (0..3).for_each(|at| world.update(at, world.spec.clone()));

@@ -4,28 +4,14 @@ use biplane_partition_plane::{ConsumerKey, Limits, TopicOptions};
 use biplane_wire::GroupId;
 
 use crate::support::host::Spec;
+use crate::support::steps::{cluster, expect, segments_of, send_anywhere, text};
 use crate::support::world::World;
 use crate::support::*;
-
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
-fn world(count: usize) -> World {
-    World::new(count, Limits::tiny(), spec(TopicOptions::default()), 1)
-}
-
-fn expect(world: &mut World, at: usize, count: u64) {
-    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
-    assert_eq!(world.all_messages(at), wanted, "node {at}");
-}
 
 /// Sends sixty messages, more than a primary keeps in memory, and gives the last backup of the
 /// chain an empty disk; the primary and that backup.
 fn wiped_backup(world: &mut World) -> (usize, usize) {
-    for n in 0..60 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(world, 0..60);
     world.converge(50);
     let primary = world.primary().unwrap();
     let backup = (primary + 2) % 3;
@@ -37,7 +23,7 @@ fn wiped_backup(world: &mut World) -> (usize, usize) {
 
 #[test]
 fn a_batch_reaches_every_replica() {
-    let mut world = world(3);
+    let mut world = cluster(3);
     for n in 0..30 {
         assert_eq!(world.send(&[text(n)]), n);
     }
@@ -58,10 +44,8 @@ fn a_batch_reaches_every_replica() {
 
 #[test]
 fn killed_primary_is_replaced_and_rejoins_by_repair() {
-    let mut world = world(3);
-    for n in 0..10 {
-        world.send(&[text(n)]);
-    }
+    let mut world = cluster(3);
+    send_anywhere(&mut world, 0..10);
     let old = world.primary().unwrap();
     world.crash(old, false);
     for n in 10..14 {
@@ -78,16 +62,12 @@ fn killed_primary_is_replaced_and_rejoins_by_repair() {
 
 #[test]
 fn restarted_backup_beyond_the_ring_is_brought_up_by_state_transfer() {
-    let mut world = world(3);
-    for n in 0..5 {
-        world.send(&[text(n)]);
-    }
+    let mut world = cluster(3);
+    send_anywhere(&mut world, 0..5);
     world.converge(50);
     let backup = (world.primary().unwrap() + 1) % 3;
     world.crash(backup, false);
-    for n in 5..60 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 5..60);
     world.boot(backup);
     world.converge(2000);
     expect(&mut world, backup, 60);
@@ -101,14 +81,9 @@ fn restarted_backup_beyond_the_ring_is_brought_up_by_state_transfer() {
 
 #[test]
 fn wiped_backup_is_filled_by_state_transfer() {
-    let options = TopicOptions {
-        segment_size: 1500,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1500);
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-    for n in 0..50 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..50);
     let key = ConsumerKey::Consumer(3);
     let at = world.primary().unwrap();
     let token = world.submit(at, store_request(0x88, 1, key, 7));
@@ -130,10 +105,7 @@ fn wiped_backup_is_filled_by_state_transfer() {
 fn a_backup_catches_up_although_messages_never_pause() {
     /// What comes while repair closes a gap opens the next one, until there is a pause.
     const NEAR: u64 = 8;
-    let options = TopicOptions {
-        segment_size: 1500,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1500);
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
     let (primary, backup) = wiped_backup(&mut world);
     let mut sent = Vec::new();
@@ -165,7 +137,7 @@ fn a_backup_catches_up_although_messages_never_pause() {
 /// are served afterwards.
 #[test]
 fn requests_that_wait_for_an_offer_are_served_after_it() {
-    let mut world = world(3);
+    let mut world = cluster(3);
     let (primary, backup) = wiped_backup(&mut world);
     world.stalled.push(primary);
     let (mut sent, mut waited) = (Vec::new(), 0);
@@ -191,7 +163,7 @@ fn requests_that_wait_for_an_offer_are_served_after_it() {
 /// A backup whose disk has stopped answers from memory for a while; then it takes nothing more.
 #[test]
 fn a_backup_with_a_slow_disk_keeps_a_bound_in_memory_and_catches_up_later() {
-    let mut world = world(3);
+    let mut world = cluster(3);
     let payload = |n: u64| vec![u8::try_from(n % 251).unwrap(); 2000];
     world.send(&[payload(0)]);
     let backup = (world.primary().unwrap() + 2) % 3;
@@ -212,10 +184,8 @@ fn a_backup_with_a_slow_disk_keeps_a_bound_in_memory_and_catches_up_later() {
 
 #[test]
 fn everybody_restarts_and_goes_on_from_the_segments() {
-    let mut world = world(3);
-    for n in 0..20 {
-        world.send(&[text(n)]);
-    }
+    let mut world = cluster(3);
+    send_anywhere(&mut world, 0..20);
     world.converge(50);
     for at in 0..3 {
         world.crash(at, false);
@@ -235,7 +205,7 @@ fn everybody_restarts_and_goes_on_from_the_segments() {
 
 #[test]
 fn two_replicas_need_each_other() {
-    let mut world = world(2);
+    let mut world = cluster(2);
     for n in 0..5 {
         assert_eq!(world.send(&[text(n)]), n);
     }
@@ -256,9 +226,7 @@ fn all_restart(lose: [bool; 3], order: [usize; 3]) {
     let mut limits = Limits::tiny();
     limits.flush_delay_ticks = 3;
     let mut world = World::new(3, limits, spec(TopicOptions::default()), 1);
-    for n in 0..20 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..20);
     let written = (0..3).filter(|at| !lose[*at]);
     let written = written.filter_map(|at| world.status(at).map(|status| status.flushed_next));
     let written = written.max().unwrap_or(0);
@@ -304,7 +272,7 @@ fn restart_of_all_keeps_what_any_replica_wrote_in_every_partition() {
     let groups: Vec<GroupId> = (10..10 + GROUPS)
         .map(|partition| GroupId::partition(1, 2, partition).unwrap())
         .collect();
-    let mut world = world(3);
+    let mut world = cluster(3);
     let specs = groups.iter().map(|&group| Spec {
         group,
         ..spec(TopicOptions::default())
@@ -359,7 +327,7 @@ fn restart_of_all_keeps_what_any_replica_wrote_in_every_partition() {
 /// message that two of three have is not lost because the third is asked first.
 #[test]
 fn restart_of_all_keeps_what_the_next_primary_has_alone_or_with_others() {
-    let mut world = world(3);
+    let mut world = cluster(3);
     world.send(&[text(0)]);
     world.tick(50);
     world.crash(0, false);
@@ -394,9 +362,7 @@ fn a_position_stored_after_a_restart_of_all_does_not_end_the_look_for_messages()
                 ..Limits::tiny()
             };
             let mut world = World::new(3, limits, spec(TopicOptions::default()), 1);
-            for n in 0..20 {
-                world.send(&[text(n)]);
-            }
+            send_anywhere(&mut world, 0..20);
             world.converge(200);
             for at in 0..3 {
                 world.crash(at, at == loser);
@@ -439,10 +405,8 @@ fn a_position_stored_after_a_restart_of_all_does_not_end_the_look_for_messages()
 #[test]
 fn messages_beyond_the_log_that_is_left_do_not_stay_with_some() {
     for step in 1..3 {
-        let mut world = world(3);
-        for n in 0..60 {
-            world.send(&[text(n)]);
-        }
+        let mut world = cluster(3);
+        send_anywhere(&mut world, 0..60);
         world.converge(200);
         let alone = (world.primary().unwrap() + step) % 3;
         let others: Vec<usize> = (0..3).filter(|at| *at != alone).collect();
@@ -469,10 +433,8 @@ fn messages_beyond_the_log_that_is_left_do_not_stay_with_some() {
 /// much later.
 #[test]
 fn replica_that_comes_late_gets_the_messages_beyond_the_log() {
-    let mut world = world(3);
-    for n in 0..2 {
-        world.send(&[text(n)]);
-    }
+    let mut world = cluster(3);
+    send_anywhere(&mut world, 0..2);
     world.converge(200);
     world.cut = vec![(0, 2), (2, 0), (1, 2), (2, 1)];
     world.send(&[text(2)]);

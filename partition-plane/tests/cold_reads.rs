@@ -3,6 +3,7 @@
 use biplane_journal::{Disk, DiskPath, MemoryDisk};
 use biplane_partition_plane::{Input, Kept, Limits, Output, Strategy, TopicOptions, status};
 
+use crate::support::steps::{cluster, segments_of};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -15,10 +16,7 @@ fn with_history(segment_size: u64) -> World {
         ring_entries: 2,
         ..Limits::default()
     };
-    let options = TopicOptions {
-        segment_size,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(segment_size);
     let mut world = World::new(1, limits, spec(options), 1);
     for _ in 0..300 {
         world.send(&[vec![7; MESSAGE_BYTES]]);
@@ -295,7 +293,7 @@ fn a_poll_whose_segment_is_deleted_meanwhile_gets_the_oldest_message_that_is_lef
 
 #[test]
 fn the_last_messages_are_counted_across_gaps() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     let mut sent = Vec::new();
     for burst in [7, 3, 0, 1] {
         sent.extend((0..burst).map(|_| world.send(&[vec![1]])));

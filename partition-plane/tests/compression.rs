@@ -7,6 +7,7 @@ use biplane_wire::GroupId;
 
 use crate::support::host::Spec;
 use crate::support::space::CompressingDisk;
+use crate::support::steps::{lose_disk, topic_of};
 use crate::support::world::World;
 use crate::support::{group, send_request_to, spec};
 
@@ -52,11 +53,7 @@ fn started(options: TopicOptions, partitions: u32) -> World {
 }
 
 fn small_segments(durability: DurabilityPolicy) -> TopicOptions {
-    TopicOptions {
-        durability,
-        segment_size: SEGMENT,
-        ..TopicOptions::default()
-    }
+    topic_of(durability, SEGMENT)
 }
 
 /// Sends so many batches to each partition, and lets the nodes sync them.
@@ -89,12 +86,6 @@ fn shrink_disk(world: &mut World, capacity: u64) {
     node.compressing = Some(small);
 }
 
-fn wipe(world: &mut World) {
-    world.crash(BACKUP, false);
-    world.nodes[BACKUP].disk = MemoryDisk::new();
-    world.nodes[BACKUP].refilled_revision = 7;
-}
-
 fn is_equal(world: &World) -> bool {
     let is_equal = |group| logs(world, BACKUP, group) == logs(world, 0, group);
     groups(world).into_iter().all(is_equal)
@@ -121,7 +112,7 @@ fn a_refill_needs_the_stored_size_and_one_plain_segment() {
     for durability in POLICIES {
         let mut world = started(small_segments(durability), 4);
         send(&mut world, 4 * 8 + 1);
-        wipe(&mut world);
+        lose_disk(&mut world, BACKUP);
         shrink_disk(&mut world, least_capacity(4, 4));
         world.boot(BACKUP);
         assert_eq!(catch_up(&mut world), 0, "{durability:?}");
@@ -132,7 +123,7 @@ fn a_refill_needs_the_stored_size_and_one_plain_segment() {
 fn a_refill_keeps_what_it_has_compressed_across_crashes_and_slow_compressions() {
     let mut world = started(small_segments(DurabilityPolicy::Replicated), 2);
     send(&mut world, 6 * 8 + 1);
-    wipe(&mut world);
+    lose_disk(&mut world, BACKUP);
     shrink_disk(&mut world, least_capacity(2, 6));
     world.boot(BACKUP);
     for is_power_cut in [false, true, false] {
@@ -155,7 +146,7 @@ fn a_refill_keeps_what_it_has_compressed_across_crashes_and_slow_compressions() 
 fn segments_that_were_staged_before_the_feature_level_are_compressed_too() {
     let mut world = started(small_segments(DurabilityPolicy::Replicated), 1);
     send(&mut world, 12 * 8 + 1);
-    wipe(&mut world);
+    lose_disk(&mut world, BACKUP);
     shrink_disk(&mut world, 6 * SEGMENT);
     world.nodes[BACKUP].conditions.features.compression = false;
     world.boot(BACKUP);

@@ -3,10 +3,11 @@
 
 use biplane_journal::DiskOp;
 use biplane_partition_plane::consumer_offsets::Meaning;
-use biplane_partition_plane::{ConsumerKey, Input, Limits, Terms, TopicOptions, status};
+use biplane_partition_plane::{ConsumerKey, Input, Terms, status};
 use biplane_wire::v12::status::END_MISMATCH;
 use biplane_wire::{Command, FrameBuffer};
 
+use crate::support::steps::cluster;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -16,7 +17,7 @@ const WAIT_TICKS: u64 = 2_000;
 
 /// A partition that ends at offset 1.
 fn start(nodes: usize) -> World {
-    let mut world = World::new(nodes, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(nodes);
     world.send(&[b"first".to_vec()]);
     world.converge(50);
     world

@@ -3,10 +3,11 @@
 
 use biplane_journal::{DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{
-    DurabilityPolicy, GroupSelection, Input, Limits, Log, PartitionPlane, Strategy, TopicOptions,
+    GroupSelection, Input, Limits, Log, PartitionPlane, Strategy, TopicOptions,
 };
 use biplane_vsr::Unready;
 
+use crate::support::steps::{isolate, restart_all};
 use crate::support::world::World;
 use crate::support::{Single, WALL, config, group, poll_query, send_request, spec};
 
@@ -28,33 +29,16 @@ fn three(options: TopicOptions) -> World {
     world
 }
 
-fn persisted() -> TopicOptions {
-    TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    }
-}
-
 /// Sends so many messages, and returns them as a poll would.
 fn send(world: &mut World, count: u8) -> Vec<(u64, Vec<u8>)> {
     let send_one = |number| (world.send(&[vec![number]]), vec![number]);
     (0..count).map(send_one).collect()
 }
 
-fn isolate(world: &mut World, node: usize) {
-    let both_ways = |other| [(node, other), (other, node)];
-    world.cut = (0..3).flat_map(both_ways).collect();
-}
-
 fn wipe(world: &mut World, node: usize) {
     world.crash(node, true);
     world.nodes[node].disk = MemoryDisk::new();
     world.boot(node);
-}
-
-fn restart_all(world: &mut World) {
-    (0..3).for_each(|node| world.crash(node, true));
-    (0..3).for_each(|node| world.boot(node));
 }
 
 fn replace_primary(world: &mut World) {
@@ -83,7 +67,7 @@ fn assert_all_hold(world: &mut World, expected: &[(u64, Vec<u8>)]) {
 
 #[test]
 fn a_wiped_replica_and_a_lagging_one_elect_nobody() {
-    let mut world = three(persisted());
+    let mut world = three(TopicOptions::persisted());
     let mut sent = send(&mut world, 1);
     isolate(&mut world, 2);
     sent.extend(send(&mut world, 20));
@@ -119,7 +103,7 @@ fn one_wrong_clock_deletes_nothing_whether_its_node_follows_or_leads() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_recreates_a_log_late_brings_no_deleted_message_back() {
     for late in 0..3 {
-        for options in [TopicOptions::default(), persisted()] {
+        for options in [TopicOptions::default(), TopicOptions::persisted()] {
             let mut world = three(options.clone());
             send(&mut world, 10);
             let again = Log::new(group(), world.spec.created_revision + 2, options);
@@ -142,7 +126,7 @@ fn a_node_that_recreates_a_log_late_brings_no_deleted_message_back() {
 fn a_crash_of_all_replicas_gives_no_offset_a_second_message() {
     let mut world = three(TopicOptions::default());
     let (last, _) = send(&mut world, 5).pop().unwrap();
-    restart_all(&mut world);
+    restart_all(&mut world, true);
     let next = world.send(&[b"later".to_vec()]);
     assert!(next > last, "{next}");
     assert_all_hold(&mut world, &[(next, b"later".to_vec())]);
@@ -183,13 +167,13 @@ fn hanging_disks_end_the_acknowledgements_within_the_flush_delay_and_say_so() {
         assert_eq!(unready(&mut world, node), [Unready::DiskStalled]);
     }
     world.stalled.clear();
-    restart_all(&mut world);
+    restart_all(&mut world, true);
     assert!(world.send(&[vec![1]]) > acknowledged);
 }
 
 #[test]
 fn hanging_disks_of_a_persisted_log_are_named_too() {
-    let mut world = three(persisted());
+    let mut world = three(TopicOptions::persisted());
     send(&mut world, 1);
     world.tick(10 * SECOND_TICKS);
     world.stalled = vec![0, 1, 2];
@@ -203,7 +187,7 @@ fn hanging_disks_of_a_persisted_log_are_named_too() {
 
 #[test]
 fn a_log_that_was_deleted_while_its_node_was_down_goes_when_it_is_rejoined_and_closed() {
-    let mut world = three(persisted());
+    let mut world = three(TopicOptions::persisted());
     send(&mut world, 1);
     let folder = DiskPath::new("streams/1/topics/2/partitions/3").unwrap();
     assert_ne!(world.nodes[2].disk.list(&folder).unwrap(), []);
@@ -230,7 +214,7 @@ fn a_primary_whose_disk_hangs_is_replaced() {
 
 #[test]
 fn a_replica_that_is_wiped_after_many_views_refuses_polls_until_it_has_rejoined() {
-    let mut world = three(persisted());
+    let mut world = three(TopicOptions::persisted());
     let sent = send(&mut world, 5);
     while world.status(0).unwrap().view.0 < 33 {
         replace_primary(&mut world);
@@ -277,7 +261,7 @@ fn a_primary_that_has_yet_to_learn_of_a_longer_expiry_deletes_nothing() {
 
 #[test]
 fn a_purge_that_a_majority_has_takes_no_later_message_although_the_primary_is_late() {
-    let mut world = three(persisted());
+    let mut world = three(TopicOptions::persisted());
     send(&mut world, 3);
     world.spec.purge_generation = 1;
     let purge = |world: &mut World, node| {
@@ -295,7 +279,7 @@ fn a_purge_that_a_majority_has_takes_no_later_message_although_the_primary_is_la
 #[test]
 fn a_majority_without_a_trace_of_a_log_waits_unless_its_hosts_vouch_for_their_disks() {
     for has_same_disk in [false, true] {
-        let mut world = three(persisted());
+        let mut world = three(TopicOptions::persisted());
         for node in 0..2 {
             world.nodes[node].refilled_revision = if has_same_disk { 0 } else { u64::MAX };
             wipe(&mut world, node);

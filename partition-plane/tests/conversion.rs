@@ -2,7 +2,8 @@
 
 use biplane_partition_plane::DurabilityPolicy::{Persisted, Replicated};
 
-use crate::recovery::{await_ready, expect, filled, send};
+use crate::recovery::await_ready;
+use crate::support::steps::{expect, filled, send};
 use crate::support::world::World;
 use crate::support::*;
 

@@ -4,21 +4,20 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use biplane_journal::{
-    DirEntry, Disk, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb, DiskView,
-    Fate, Fault, MemoryDisk, QueueId,
+    DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Fate, Fault, MemoryDisk,
 };
-use biplane_partition_plane::recovery::{self, NodeIdentity};
+use biplane_partition_plane::recovery;
 use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, GroupSelection, Input, Limits, LossCause, PartitionPlane,
-    Strategy, TopicOptions, status,
+    ConsumerKey, DurabilityPolicy, GroupSelection, Limits, LossCause, Strategy, status,
 };
 use biplane_vsr::Unready;
-use biplane_wire::ReplicaId;
 
+use crate::support::steps::{
+    FOLDER, delete, file, identity, plane, segments_of, stop_cleanly, topic_of,
+};
 use crate::support::world::World;
 use crate::support::*;
 
-const DIRECTORY: &str = "streams/1/topics/2/partitions/3";
 const POLICIES: [DurabilityPolicy; 2] = [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
 /// Bytes of a batch with one message. A segment has ten, and the active one starts at offset 40.
 const BATCH: u64 = 256 + 48 + 696;
@@ -30,16 +29,8 @@ fn text(n: u64) -> Vec<u8> {
     format!("{n:>696}").into_bytes()
 }
 
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("{DIRECTORY}/{name}")).unwrap()
-}
-
 fn log(start: u64) -> DiskPath {
     file(&format!("{start:020}.log"))
-}
-
-fn plane(world: &World, at: usize) -> &PartitionPlane {
-    world.nodes[at].plane.as_ref().unwrap()
 }
 
 fn all(world: &World) -> Range<usize> {
@@ -48,11 +39,7 @@ fn all(world: &World) -> Range<usize> {
 
 /// A running partition with `COUNT` messages and a consumer offset.
 fn filled(count: usize, durability: DurabilityPolicy) -> World {
-    let options = TopicOptions {
-        durability,
-        segment_size: 10 * BATCH,
-        ..TopicOptions::default()
-    };
+    let options = topic_of(durability, 10 * BATCH);
     let mut world = World::new(count, Limits::tiny(), spec(options), 1);
     for at in all(&world) {
         world.crash(at, false);
@@ -68,16 +55,8 @@ fn filled(count: usize, durability: DurabilityPolicy) -> World {
     world
 }
 
-fn stop_one(world: &mut World, at: usize) {
-    world.step(at, Input::FlushAll);
-    world.settle();
-    assert!(plane(world, at).is_flushed());
-    world.crash(at, false);
-    world.nodes[at].options.stopped_cleanly = true;
-}
-
 fn stop(world: &mut World) {
-    all(world).for_each(|at| stop_one(world, at));
+    all(world).for_each(|at| stop_cleanly(world, at));
 }
 
 fn stopped(count: usize, durability: DurabilityPolicy) -> World {
@@ -138,7 +117,7 @@ fn losses(world: &mut World, at: usize) -> Vec<LossCause> {
 }
 
 fn quarantined(disk: &MemoryDisk) -> Vec<Vec<u8>> {
-    let parent = DiskPath::new(DIRECTORY).unwrap().parent().unwrap();
+    let parent = DiskPath::new(FOLDER).unwrap().parent().unwrap();
     let below = |dir: DiskPath| {
         let entries = disk.list(&dir).unwrap().into_iter();
         entries.map(move |it| dir.join(&it.name).unwrap())
@@ -165,10 +144,7 @@ fn harm(disk: &mut MemoryDisk, path: &DiskPath, harm: Harm) {
         Harm::Zero(from, to) => bytes[from as usize..to as usize].fill(0),
         Harm::Cut(by) => bytes.truncate(bytes.len().saturating_sub(by as usize)),
         Harm::Remove => {
-            let (queue, token, path) = (QueueId(1), 1, path.clone());
-            let op = DiskOp::Remove { path };
-            disk.submit(DiskRequest { queue, token, op });
-            disk.poll().unwrap().result.unwrap();
+            delete(disk, path);
             return disk.crash_keeping_all();
         }
     }
@@ -228,14 +204,6 @@ fn on_a_single_node_damage_costs_only_its_offsets_and_only_once_it_is_accepted()
         assert_eq!(verify(&world, 0), []);
         start(&mut world);
         expect(&mut world, 0, (0..=COUNT).filter(|n| !lost.contains(n)));
-    }
-}
-
-fn identity(world: &World, at: usize) -> NodeIdentity {
-    NodeIdentity {
-        cluster: CLUSTER,
-        replica: ReplicaId(at as u8),
-        replica_count: world.nodes.len() as u8,
     }
 }
 
@@ -324,7 +292,7 @@ fn a_loss_is_accepted_on_one_node_and_the_gap_reaches_the_others_and_a_new_disk(
     start_until(&mut world, Some(Unready::DamageUnrepaired));
     (0..3).for_each(|at| assert_eq!(damaged_offsets(&world, at), [Range { start: 14, end: 15 }]));
     assert_eq!(world.send(&[text(COUNT)]), COUNT);
-    stop_one(&mut world, 1);
+    stop_cleanly(&mut world, 1);
     world.nodes[1].options.accept_damage = GroupSelection::Groups([group()].into());
     start_until(&mut world, None);
     world.crash(2, false);
@@ -389,7 +357,7 @@ fn every_other_file_may_be_damaged_cut_or_missing() {
         for (round, (name, what)) in cases.enumerate() {
             println!("{count} {policy:?} {name} {what:?}");
             let at = round % count;
-            stop_one(&mut world, at);
+            stop_cleanly(&mut world, at);
             if world.nodes[at].disk.get(&file(name)).is_some() {
                 harm(&mut world.nodes[at].disk, &file(name), what);
             }
@@ -407,7 +375,7 @@ fn every_other_file_may_be_damaged_cut_or_missing() {
                 store_request(0x79, round as u64 + 1, KEY, 7),
             );
             world.tick(20);
-            stop_one(&mut world, at);
+            stop_cleanly(&mut world, at);
             assert_eq!(verify(&world, at), []);
             start_until(&mut world, None);
         }
@@ -540,10 +508,7 @@ impl DiskView for Counting<'_> {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_start_reads_what_was_unsynced_and_a_poll_finds_its_place_afterwards() {
     for count in [1, 3] {
-        let options = TopicOptions {
-            segment_size: 600 * BATCH,
-            ..TopicOptions::default()
-        };
+        let options = segments_of(600 * BATCH);
         let mut world = World::new(count, Limits::tiny(), spec(options), 1);
         for n in 0..1_000 {
             world.send(&[text(n)]);

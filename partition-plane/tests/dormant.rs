@@ -9,11 +9,11 @@ use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaId, View};
 
 use crate::support::host::Spec;
+use crate::support::steps::FOLDER;
 use crate::support::world::World;
 use crate::support::*;
 
 const LINES: &str = "streams/dormant.superblocks";
-const FOLDER: &str = "streams/1/topics/2/partitions/3";
 
 fn path(text: &str) -> DiskPath {
     DiskPath::new(text).unwrap()

@@ -2,8 +2,9 @@
 
 use biplane_partition_plane::DurabilityPolicy;
 
-use crate::recovery::{POLICIES, await_ready, expect, filled, send};
+use crate::recovery::{POLICIES, await_ready};
 use crate::support::host::Spec;
+use crate::support::steps::{expect, filled, send};
 use crate::support::*;
 
 fn other(policy: DurabilityPolicy) -> DurabilityPolicy {

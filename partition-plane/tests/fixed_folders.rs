@@ -2,7 +2,9 @@
 //! back or leaves them on the disk.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, DiskView as _, Fate, Fault, MemoryDisk};
-use biplane_partition_plane::{ConsumerKey, History, Input, Limits, Log, Strategy, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, History, Input, Limits, Log, Strategy};
+
+use crate::support::steps::segments_of;
 
 use crate::support::*;
 
@@ -19,10 +21,7 @@ fn path(name: &str) -> DiskPath {
 }
 
 fn log(revision: u64) -> Log {
-    let options = TopicOptions {
-        segment_size: 1_000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1_000);
     let mut log = Log::new(group(), revision, options);
     log.created_at = Some(WALL + revision);
     log.has_same_disk = true;

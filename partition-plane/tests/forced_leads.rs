@@ -6,9 +6,8 @@ use biplane_partition_plane::{DurabilityPolicy, GroupSelection, Input, LossCause
 use biplane_vsr::Unready;
 use biplane_wire::Command;
 
-use crate::recovery::{
-    POLICIES, await_ready, expect, filled, lose_disk, losses, send, text, unready,
-};
+use crate::recovery::{POLICIES, await_ready, unready};
+use crate::support::steps::{expect, filled, lose_disk, losses, send, text};
 use crate::support::world::World;
 use crate::support::*;
 

@@ -2,9 +2,10 @@
 //! third, which has more data.
 
 use biplane_journal::{DiskPath, DiskView as _, MemoryDisk};
-use biplane_partition_plane::{DurabilityPolicy, Input, Limits, LossCause, TopicOptions};
+use biplane_partition_plane::{DurabilityPolicy, Input, Limits, LossCause};
 
 use crate::support::spec;
+use crate::support::steps::topic_of;
 use crate::support::world::World;
 
 const SHARED: usize = 3;
@@ -63,11 +64,7 @@ impl Fork {
     /// reported what it gave up. Returns whether the third node gave up its batches.
     fn reunite(self) -> bool {
         println!("{self:?}");
-        let options = TopicOptions {
-            durability: self.durability,
-            segment_size: self.segment_size,
-            ..TopicOptions::default()
-        };
+        let options = topic_of(self.durability, self.segment_size);
         let limits = Limits {
             ring_entries: 4,
             ring_stretch: 1,

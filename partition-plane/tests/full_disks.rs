@@ -5,10 +5,9 @@ use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, DiskView as _, Fault};
 use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
 use biplane_wire::GroupId;
 
-use crate::held::{
-    KEY, SEGMENT, SETTLE_TICKS, assert_serves, file, fill, flushed, restart_all, start_as, text,
-};
+use crate::held::{KEY, SEGMENT, SETTLE_TICKS, assert_serves, fill, flushed, start_as, text};
 use crate::support::host::Spec;
+use crate::support::steps::{file, restart_all, topic_of};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -16,11 +15,7 @@ use crate::support::*;
 const SYNC_TICKS: u64 = 150;
 
 fn start(durability: DurabilityPolicy, segment_size: u64) -> World {
-    let topic = TopicOptions {
-        durability,
-        segment_size,
-        ..TopicOptions::default()
-    };
+    let topic = topic_of(durability, segment_size);
     start_as(Limits::default(), topic, |_| {})
 }
 

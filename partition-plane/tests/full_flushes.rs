@@ -6,8 +6,9 @@ use biplane_journal::{DiskErrorKind, DiskOp, DiskVerb, DiskView as _, Fault};
 use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
 
 use crate::full_disks::segment_bytes;
-use crate::held::{KEY, SEGMENT, SETTLE_TICKS, file, flushed, plane, restart_all, text};
+use crate::held::{KEY, SEGMENT, SETTLE_TICKS, flushed, text};
 use crate::support::space::SegmentSpace;
+use crate::support::steps::{file, plane, restart_all, topic_of};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -196,11 +197,7 @@ fn a_restart_does_not_skip_the_messages_of_a_segment_that_stayed_empty() {
 fn a_single_node_that_is_killed_after_a_failed_flush_skips_no_offset() {
     // The second batch leaves space in its segment, or fills it.
     for (durability, batches) in POLICIES.into_iter().flat_map(|it| [(it, 3), (it, 2)]) {
-        let topic = spec(TopicOptions {
-            durability,
-            segment_size: batches * batch_bytes(),
-            ..TopicOptions::default()
-        });
+        let topic = spec(topic_of(durability, batches * batch_bytes()));
         let mut single = Single::new(Limits::tiny());
         single.open(topic.clone());
         assert_eq!(single.send(0x77, 1, &[text(0)]).base_offset(), Some(0));

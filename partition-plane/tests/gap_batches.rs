@@ -4,17 +4,16 @@
 
 use std::ops::Range;
 
-use biplane_journal::{
-    Disk as _, DiskOp, DiskPath, DiskRequest, DiskView as _, MemoryDisk, QueueId,
-};
+use biplane_journal::{Disk as _, DiskView as _, MemoryDisk};
 use biplane_partition_plane::offline::{Contents, restored_files};
-use biplane_partition_plane::recovery::{self, NodeIdentity};
+use biplane_partition_plane::recovery;
 use biplane_partition_plane::segments::{index_name, log_name};
 use biplane_partition_plane::{
-    Damage, DurabilityPolicy, Input, Limits, PartitionPlane, TopicOptions, gap, restore_jump,
+    Damage, DurabilityPolicy, Input, Limits, TopicOptions, gap, restore_jump,
 };
-use biplane_wire::{ReplicaId, stamp_batch};
+use biplane_wire::stamp_batch;
 
+use crate::support::steps::{delete, file, identity, plane, start};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -40,20 +39,8 @@ const SEALED: Layout = Layout::Filled(&[0, SKIPPED.start, SKIPPED.end + 5]);
 /// By the restore of an older build.
 const INSIDE: Layout = Layout::Filled(&[0]);
 
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
-}
-
 fn text(offset: u64) -> Vec<u8> {
     format!("{offset:>696}").into_bytes()
-}
-
-fn identity(node: usize) -> NodeIdentity {
-    NodeIdentity {
-        cluster: CLUSTER,
-        replica: ReplicaId(node as u8),
-        replica_count: 3,
-    }
 }
 
 fn folder(world: &World, node: usize, layout: Layout, end: u64) -> MemoryDisk {
@@ -73,8 +60,11 @@ fn folder(world: &World, node: usize, layout: Layout, end: u64) -> MemoryDisk {
         disk.put(&file(&log_name(*start)), &bytes);
         disk.put(&file(&index_name(*start)), &[]);
     }
-    for (name, bytes) in restored_files(identity(node), &world.spec.log(), &Contents::new(end, []))
-    {
+    for (name, bytes) in restored_files(
+        identity(world, node),
+        &world.spec.log(),
+        &Contents::new(end, []),
+    ) {
         disk.put(&file(&name), &bytes);
     }
     disk
@@ -109,11 +99,6 @@ fn cluster(layouts: [Layout; 3], durability: DurabilityPolicy, end: u64) -> Worl
     world
 }
 
-fn start(world: &mut World, node: usize) {
-    world.boot(node);
-    world.nodes[node].options.stopped_cleanly = false;
-}
-
 fn stop(world: &mut World, node: usize) {
     world.step(node, Input::FlushAll);
     world.settle();
@@ -133,10 +118,6 @@ fn restart_with_scrub(world: &mut World, node: usize, change: impl FnOnce(&mut M
     assert!(is_done, "{:?}", Vec::from_iter(plane(world, node).damage()));
 }
 
-fn plane(world: &World, node: usize) -> &PartitionPlane {
-    world.nodes[node].plane.as_ref().unwrap()
-}
-
 fn allow_jumps(world: &mut World) {
     (0..3).for_each(|node| world.nodes[node].conditions.features.jumps = true);
 }
@@ -151,7 +132,7 @@ fn stored_bytes(disk: &MemoryDisk) -> u64 {
 fn verify(world: &World, node: usize) -> Vec<Damage> {
     let disk = &world.nodes[node].disk;
     recovery::verify(
-        identity(node),
+        identity(world, node),
         &world.limits,
         &world.spec.log(),
         disk,
@@ -233,7 +214,9 @@ fn the_gap_of_a_restore_is_never_filled_and_its_transfer_waits_for_jumps() {
                 disk.put(&file(&log_name(start)), &[]);
                 disk.put(&file(&index_name(start)), &[]);
             }
-            for (name, bytes) in restored_files(identity(node), &world.spec.log(), &contents) {
+            for (name, bytes) in
+                restored_files(identity(&world, node), &world.spec.log(), &contents)
+            {
                 disk.put(&file(&name), &bytes);
             }
             world.nodes[node].disk = disk;
@@ -360,16 +343,6 @@ fn a_crash_at_any_step_of_shedding_loses_nothing() {
     }
 }
 
-fn remove(disk: &mut MemoryDisk, name: &str) {
-    let op = DiskOp::Remove { path: file(name) };
-    disk.submit(DiskRequest {
-        queue: QueueId(1),
-        token: 1,
-        op,
-    });
-    disk.poll().unwrap().result.unwrap();
-}
-
 #[test]
 fn a_lost_segment_is_healed_from_peers_whose_segments_begin_elsewhere() {
     let shifted = Layout::Jumped(&[0, 3, 7, SKIPPED.start, SKIPPED.end]);
@@ -391,7 +364,7 @@ fn a_lost_segment_is_healed_from_peers_whose_segments_begin_elsewhere() {
             start(&mut world, node);
             world.tick(200);
         }
-        restart_with_scrub(&mut world, 2, |disk| remove(disk, &log_name(lost)));
+        restart_with_scrub(&mut world, 2, |disk| delete(disk, &file(&log_name(lost))));
         assert_whole(&mut world, 2, END);
     }
 }
@@ -433,10 +406,10 @@ fn a_gap_that_has_lost_its_empty_segment_and_the_table_is_found_again() {
         world.tick(100);
         let gaps = plane(&world, 2).gaps(group());
         restart_with_scrub(&mut world, 2, |disk| {
-            remove(disk, "segments.table");
+            delete(disk, &file("segments.table"));
             for start in lost {
-                remove(disk, &log_name(*start));
-                remove(disk, &index_name(*start));
+                delete(disk, &file(&log_name(*start)));
+                delete(disk, &file(&index_name(*start)));
             }
         });
         assert_whole_around(&gaps, &mut world, 2, END);
@@ -453,8 +426,8 @@ fn the_guessed_size_of_a_lost_gap_counts_for_no_limit() {
     world.tick(100);
     (0..3).for_each(|node| stop(&mut world, node));
     for node in 0..3 {
-        remove(&mut world.nodes[node].disk, "segments.table");
-        remove(&mut world.nodes[node].disk, &log_name(SKIPPED.start));
+        delete(&mut world.nodes[node].disk, &file("segments.table"));
+        delete(&mut world.nodes[node].disk, &file(&log_name(SKIPPED.start)));
         start(&mut world, node);
     }
     world.tick(600);

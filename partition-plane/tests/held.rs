@@ -10,6 +10,7 @@ use biplane_wire::GroupId;
 
 use crate::forks::contains;
 use crate::support::host::Spec;
+use crate::support::steps::{file, plane, restart_all};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -19,14 +20,6 @@ pub(crate) const SEGMENT: &str = "00000000000000000000.log";
 const OFFSET: &str = "offsets/consumers/1";
 /// Backups have applied an op by then, and would have written it.
 pub(crate) const SETTLE_TICKS: u64 = 30;
-
-pub(crate) fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("{PARENT}/3/{name}")).unwrap()
-}
-
-pub(crate) fn plane(world: &World, node: usize) -> &PartitionPlane {
-    world.nodes[node].plane.as_ref().unwrap()
-}
 
 pub(crate) fn flushed(world: &World) -> [u64; 3] {
     [0, 1, 2].map(|node| world.status(node).unwrap().flushed_next)
@@ -101,11 +94,6 @@ pub(crate) fn assert_written(world: &World, node: usize, count: u64) {
     let offset = world.nodes[node].disk.get(&file(OFFSET)).unwrap();
     assert_eq!(offset[..8], (count - 1).to_le_bytes());
     assert_eq!(plane(world, node).held_disk_bytes(), 0);
-}
-
-pub(crate) fn restart_all(world: &mut World, loses_power: bool) {
-    (0..3).for_each(|node| world.crash(node, loses_power));
-    (0..3).for_each(|node| world.boot(node));
 }
 
 #[test]

@@ -6,10 +6,7 @@
 //! touches a payload.
 
 use allocation_counter::measure;
-use biplane_journal::{
-    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskReply, DiskRequest,
-    DiskVerb, DiskView,
-};
+use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest};
 use biplane_partition_plane::{
     Config, ConsumerKey, Input, Limits, Output, PartitionPlane, PollQuery, Strategy, TopicOptions,
 };
@@ -21,6 +18,7 @@ use biplane_wire::{
 
 use crate::support::host;
 use crate::support::host::Spec;
+use crate::support::nothing::Nothing;
 
 const CLUSTER: ClusterId = ClusterId(1);
 const WALL: u64 = 1_700_000_000_000_000;
@@ -31,27 +29,6 @@ const TICK_BYTES: u64 = 4 << 20;
 const WHEEL_TICKS: u64 = 1024;
 /// Longer than the flush delay, and odd, so that the flushes of the warm-up use every slot.
 const WARM_UP_PAUSE_TICKS: u64 = 21;
-
-struct Nothing;
-
-impl DiskView for Nothing {
-    fn len(&self, _: &DiskPath) -> Result<Option<u64>, DiskError> {
-        Ok(None)
-    }
-
-    fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
-        let path = path.clone();
-        Err(DiskError {
-            verb: DiskVerb::Read,
-            path,
-            kind: DiskErrorKind::NotFound,
-        })
-    }
-
-    fn list(&self, _: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        Ok(Vec::new())
-    }
-}
 
 fn group() -> GroupId {
     GroupId::partition(1, 2, 0).expect("a legal partition")

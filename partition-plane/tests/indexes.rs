@@ -2,20 +2,17 @@
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::segments::{IndexEntry, index_name};
-use biplane_partition_plane::{DurabilityPolicy, Limits, TopicOptions, recovery};
+use biplane_partition_plane::{DurabilityPolicy, Limits, recovery};
 
 use crate::support::spec;
+use crate::support::steps::{file, topic_of};
 use crate::support::world::World;
 
 const BATCH_BYTES: usize = 66_000;
 const SEGMENT_BATCHES: usize = 8;
 
 fn index() -> DiskPath {
-    DiskPath::new(&format!(
-        "streams/1/topics/2/partitions/3/{}",
-        index_name(0)
-    ))
-    .unwrap()
+    file(&index_name(0))
 }
 
 fn send(world: &mut World, batches: usize) {
@@ -27,11 +24,7 @@ fn send(world: &mut World, batches: usize) {
 
 /// Node 0 has lost power at rest, and will start without a scrub.
 fn after_power_cut(nodes: usize, durability: DurabilityPolicy, batches: usize) -> World {
-    let options = TopicOptions {
-        durability,
-        segment_size: (SEGMENT_BATCHES * BATCH_BYTES) as u64,
-        ..TopicOptions::default()
-    };
+    let options = topic_of(durability, (SEGMENT_BATCHES * BATCH_BYTES) as u64);
     let mut world = World::new(nodes, Limits::default(), spec(options), 1);
     send(&mut world, batches);
     world.crash(0, true);

@@ -7,8 +7,9 @@ use biplane_journal::Fate;
 use biplane_partition_plane::ConsumerKey;
 use biplane_partition_plane::offline::{Contents, StoppedNode};
 
-use crate::held::{KEY, file, plane, text};
+use crate::held::{KEY, text};
 use crate::small_files::cases::*;
+use crate::support::steps::{file, identity, plane};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -61,7 +62,7 @@ fn send_only_message(world: &mut World) -> u64 {
 }
 
 fn restored(world: &World) -> Contents {
-    let stopped = StoppedNode::open(identity(world), &world.nodes[0].disk);
+    let stopped = StoppedNode::open(identity(world, 0), &world.nodes[0].disk);
     let contents = stopped.read(&world.spec.log(), &mut |_, _| ControlFlow::Continue(()));
     contents.unwrap()
 }

@@ -5,8 +5,7 @@ use biplane_journal::{Chunk, Disk as _, DiskOp, DiskPath, DiskRequest, DiskView 
 use biplane_journal::{GroupCommit, GroupCommitConfig, MemoryDisk, QueueId, Replay};
 use biplane_partition_plane::recovery::kept_writes;
 
-use crate::held::file;
-use crate::tail_damage::{delete, execute};
+use crate::support::steps::{delete, execute, file};
 
 const WRITE: &[u8] = b"an acknowledged prepare";
 

@@ -1,24 +1,16 @@
 //! Retention, deletion of segments, purge, deletion and re-creation of a partition.
 
 use biplane_journal::DiskPath;
-use biplane_partition_plane::{
-    ConsumerKey, DurabilityPolicy, Input, Limits, SealedEnd, Strategy, TopicOptions,
-};
+use biplane_partition_plane::{ConsumerKey, Input, Limits, SealedEnd, Strategy, TopicOptions};
 
 use crate::support;
 use crate::support::host::Spec;
+use crate::support::steps::{segments_of, send_anywhere, text};
 use crate::support::world::World;
 use crate::support::*;
 
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
 fn small_segments() -> TopicOptions {
-    TopicOptions {
-        segment_size: 1000,
-        ..TopicOptions::default()
-    }
+    segments_of(1000)
 }
 
 fn filled(options: TopicOptions) -> Single {
@@ -262,9 +254,7 @@ fn request_before_its_partition_waits_for_it() {
 
 fn purge_cluster(options: TopicOptions, stagger: [u64; 3]) {
     let mut world = World::new(3, Limits::tiny(), spec(options.clone()), 1);
-    for n in 0..20 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..20);
     let purged = Spec {
         purge_generation: 1,
         ..world.spec.clone()
@@ -293,9 +283,7 @@ fn purge_cluster(options: TopicOptions, stagger: [u64; 3]) {
         "{}",
         world.picture()
     );
-    for n in 0..5 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..5);
     world.converge(3000);
     let all = world.all_messages(0);
     assert!(!all.is_empty() && all[0].0 == 0);
@@ -311,10 +299,7 @@ fn purge_cluster(options: TopicOptions, stagger: [u64; 3]) {
 
 #[test]
 fn purge_of_a_busy_partition_converges_in_whatever_order_replicas_learn_of_it() {
-    let persisted = TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let persisted = TopicOptions::persisted();
     for options in [TopicOptions::default(), persisted] {
         for stagger in [
             [0, 0, 0],
@@ -332,10 +317,7 @@ fn purge_of_a_busy_partition_converges_in_whatever_order_replicas_learn_of_it() 
 
 #[test]
 fn promises_survive_a_crash_while_a_damaged_folder_is_set_aside() {
-    let options = TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let options = TopicOptions::persisted();
     let log = DiskPath::new("streams/1/topics/2/partitions/3/00000000000000000000.log").unwrap();
     for steps in 0..60 {
         let mut world = World::new(3, Limits::tiny(), spec(options.clone()), 1);

@@ -2,20 +2,13 @@
 //! batch, and preallocated disk space.
 
 use biplane_journal::DiskPath;
-use biplane_partition_plane::{DurabilityPolicy, Kept, Limits, MemoryUse, TopicOptions};
+use biplane_partition_plane::{Kept, Limits, MemoryUse, TopicOptions};
 
 use crate::support::world::World;
 use crate::support::*;
 
 /// Three reviews of a prepare log, and a pass of retention.
 const TIDY_TICKS: u64 = 1_600;
-
-fn persisted() -> TopicOptions {
-    TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    }
-}
 
 fn world(count: usize, options: TopicOptions) -> World {
     let limits = Limits {
@@ -60,7 +53,7 @@ fn release(world: &mut World, what: Kept) {
 
 #[test]
 fn an_idle_log_shrinks_to_its_last_record_and_then_rests() {
-    let mut world = world(3, persisted());
+    let mut world = world(3, TopicOptions::persisted());
     fill(&mut world, 30);
     world.tick(TIDY_TICKS);
     assert!((0..3).all(|node| log_file(&world, node).len() < 60_000));
@@ -73,7 +66,7 @@ fn an_idle_log_shrinks_to_its_last_record_and_then_rests() {
 
 #[test]
 fn a_log_keeps_what_an_absent_peer_will_ask_for() {
-    let mut world = world(3, persisted());
+    let mut world = world(3, TopicOptions::persisted());
     fill(&mut world, 1);
     world.crash(2, false);
     fill(&mut world, 30);
@@ -92,7 +85,7 @@ fn expired_and_purged_payloads_leave_the_log_also_across_a_restart() {
                 3,
                 TopicOptions {
                     message_expiry,
-                    ..persisted()
+                    ..TopicOptions::persisted()
                 },
             );
             let has_secret = |world: &World, node| {
@@ -124,7 +117,7 @@ fn expired_and_purged_payloads_leave_the_log_also_across_a_restart() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_released_log_frees_its_prepares_and_loses_nothing_wherever_the_power_fails() {
     for steps in (0..16).chain([1_000]) {
-        let mut world = world(3, persisted());
+        let mut world = world(3, TopicOptions::persisted());
         fill(&mut world, 5);
         world.converge(100);
         // The cache is empty, and the newest batch is not flushed.
@@ -145,8 +138,8 @@ fn a_released_log_frees_its_prepares_and_loses_nothing_wherever_the_power_fails(
 #[test]
 fn one_no_op_frees_the_last_batch_on_every_replica() {
     for (count, options) in [
-        (1, persisted()),
-        (3, persisted()),
+        (1, TopicOptions::persisted()),
+        (3, TopicOptions::persisted()),
         (3, TopicOptions::default()),
     ] {
         let mut world = world(count, options);
@@ -169,7 +162,7 @@ fn one_no_op_frees_the_last_batch_on_every_replica() {
 
 #[test]
 fn the_last_batch_that_a_start_finds_is_reported_and_freed() {
-    let mut world = world(3, persisted());
+    let mut world = world(3, TopicOptions::persisted());
     fill(&mut world, 30);
     world.tick(TIDY_TICKS);
     cut_power(&mut world);

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use biplane_journal::{DiskPath, DiskView};
-use biplane_partition_plane::{ConsumerKey, Limits, Strategy, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, Limits, Strategy};
 
 use crate::support::host::Spec;
+use crate::support::steps::segments_of;
 use crate::support::*;
 
 const SEGMENT: u64 = 1000;
@@ -106,10 +107,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let options = TopicOptions {
-            segment_size: SEGMENT,
-            ..TopicOptions::default()
-        };
+        let options = segments_of(SEGMENT);
         let spec = spec(options);
         let mut single = Single::new(Limits::tiny());
         single.open(spec.clone());

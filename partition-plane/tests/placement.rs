@@ -1,23 +1,19 @@
 //! Tests that a replica with a prepare log writes a large batch once, and that this loses no
 //! acknowledged batch and shows no uncommitted one.
 
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, QueueId};
+use biplane_journal::{Disk, DiskOp, DiskPath, DiskView};
 use biplane_partition_plane::{ConsumerKey, Input, Limits, Strategy, TopicOptions};
 use biplane_vsr::mutation::Bug;
 
+use crate::support::steps::{delete, file, isolate};
 use crate::support::world::World;
 use crate::support::*;
 
-const FOLDER: &str = "streams/1/topics/2/partitions/3";
 const LARGE: usize = 3000;
 const SMALL: usize = 20;
 
-fn path(name: &str) -> DiskPath {
-    DiskPath::new(&format!("{FOLDER}/{name}")).unwrap()
-}
-
 fn segment() -> DiskPath {
-    path("00000000000000000000.log")
+    file("00000000000000000000.log")
 }
 
 fn payload(number: u8, len: usize) -> Vec<u8> {
@@ -47,10 +43,6 @@ fn restart_all(world: &mut World, loses_unsynced: bool) {
     world.stalled.clear();
     world.cut.clear();
     (0..3).for_each(|at| world.boot(at));
-}
-
-fn isolate(world: &mut World, at: usize) {
-    world.cut = (0..3).flat_map(|it| [(at, it), (it, at)]).collect();
 }
 
 /// Lets each stalled disk complete one request. Returns whether any had one.
@@ -177,10 +169,7 @@ fn no_poll_shows_an_uncommitted_batch_whatever_file_is_lost() {
             world.crash(old, true);
             let disk = &mut world.nodes[old].disk;
             for name in lost {
-                let op = DiskOp::Remove { path: path(name) };
-                let (queue, token) = (QueueId(0), 0);
-                disk.submit(DiskRequest { queue, token, op });
-                assert!(disk.poll().unwrap().result.is_ok());
+                delete(disk, &file(name));
             }
             world.boot(old);
             world.tick(20);

@@ -4,6 +4,7 @@
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions, status};
 
+use crate::support::steps::lose_disk;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -384,7 +385,7 @@ fn a_batch_above_64_mib_waits_until_all_peers_can_log_it() {
     // The log drops its first op, so an empty replica needs a transfer that ends with such a batch.
     assert_eq!(send_bytes(&mut world, 2, 66 << 20), 0);
     world.converge(200);
-    crate::recovery::lose_disk(&mut world, 2);
+    lose_disk(&mut world, 2);
     world.boot(2);
     crate::recovery::await_ready(&mut world);
     assert_eq!(world.status(2).unwrap().committed_next, 2);

@@ -1,11 +1,12 @@
 //! An idempotent producer whose client logs in as another user between two attempts of a batch
 //! (chapter 12 section 12.4).
 
-use biplane_partition_plane::{Input, Limits, Terms, TopicOptions, status};
+use biplane_partition_plane::{Input, Terms, status};
 use biplane_wire::v12::status::PRODUCER_UNKNOWN;
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{Command, RoutedRequestHeader};
 
+use crate::support::steps::cluster;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -38,7 +39,7 @@ fn submit_as(world: &mut World, user: u32, token: u64, producer: Producer, count
 
 /// Three replicas whose primary, node 0, knows the producer in epoch 0 under both users.
 fn known_under_both_users() -> World {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     for (user, token) in [(FIRST_USER, 1), (SECOND_USER, 2)] {
         submit(&mut world, user, token, 0, 1);
         assert_eq!(world.answers[&token].status(), PRODUCER_UNKNOWN);

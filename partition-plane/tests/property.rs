@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, Strategy, TopicOptions};
 use biplane_wire::View;
 
+use crate::support::steps::{segments_of, topic_of};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -299,20 +300,14 @@ fn explore(name: &str, options: &TopicOptions, first: u64, runs: u64, total: boo
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn replicated_messages_are_kept_while_one_replica_at_a_time_fails() {
-    let options = TopicOptions {
-        segment_size: 4000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(4000);
     explore("replicated", &options, 3, 28, false);
 }
 
 /// The first seeds of the test above, for the quick tier.
 #[test]
 fn replicated_messages_are_kept_in_two_runs() {
-    let options = TopicOptions {
-        segment_size: 4000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(4000);
     explore("replicated", &options, 1, 2, false);
 }
 
@@ -331,20 +326,13 @@ fn persisted_messages_are_kept_while_one_replica_at_a_time_fails() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn written_messages_are_kept_when_all_replicas_fail_at_once() {
-    let options = TopicOptions {
-        segment_size: 4000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(4000);
     explore("total", &options, 1, 20, true);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn persisted_messages_are_kept_when_all_replicas_fail_at_once() {
-    let options = TopicOptions {
-        segment_size: 4000,
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let options = topic_of(DurabilityPolicy::Persisted, 4000);
     explore("persisted total", &options, 1, 20, true);
 }

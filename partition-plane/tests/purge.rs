@@ -6,18 +6,12 @@ use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Input, Limits, Topi
 use biplane_wire::Command;
 
 use crate::support::host::Spec;
+use crate::support::steps::{cluster, send_anywhere, text};
 use crate::support::world::World;
 use crate::support::*;
 
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
 fn policies() -> [TopicOptions; 2] {
-    let persisted = TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let persisted = TopicOptions::persisted();
     [TopicOptions::default(), persisted]
 }
 
@@ -158,7 +152,7 @@ fn two_purges_in_a_row_leave_what_came_after_the_second() {
 /// The marker is evicted, and the replica's metadata has not heard of the purge.
 #[test]
 fn restarted_backup_takes_a_purge_with_the_state() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     (0..12).for_each(|n| {
         world.send(&[text(n)]);
     });
@@ -273,9 +267,7 @@ fn primary_that_owes_a_purge_offers_its_state_to_the_backup_that_it_needs() {
     for options in policies() {
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
         world.crash(2, false);
-        for n in 0..60 {
-            world.send(&[text(n)]);
-        }
+        send_anywhere(&mut world, 0..60);
         world.converge(200);
         world.crash(1, false);
         // It enters the view before the batch exists, which so comes live and not by repair.
@@ -307,10 +299,8 @@ fn step_disk(world: &mut World) -> bool {
 
 #[test]
 fn backup_is_unready_while_its_purge_hides_later_messages() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
-    for n in 0..5 {
-        world.send(&[text(n)]);
-    }
+    let mut world = cluster(3);
+    send_anywhere(&mut world, 0..5);
     world.converge(200);
     world.stalled.push(2);
     let purge = purged(&world, 1);

@@ -1,6 +1,6 @@
 //! Replicas that lost their files or their memory, primaries that stop, and background syncs.
 
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, MemoryDisk, QueueId};
+use biplane_journal::{DiskOp, DiskPath, DiskView};
 use biplane_partition_plane::{
     ConsumerKey, DurabilityPolicy, GroupSelection, Input, Limits, LossCause, REGISTRY_FILE,
     Strategy, TopicOptions, status,
@@ -8,42 +8,15 @@ use biplane_partition_plane::{
 use biplane_vsr::Unready;
 use biplane_wire::Command;
 
+use crate::support::steps::{FOLDER, execute, expect, filled, lose_disk, losses, send, text};
 use crate::support::world::World;
 use crate::support::*;
 
-const DIRECTORY: &str = "streams/1/topics/2/partitions/3";
 pub(crate) const POLICIES: [DurabilityPolicy; 2] =
     [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
 
-pub(crate) fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
 fn path(text: &str) -> DiskPath {
     DiskPath::new(text).unwrap()
-}
-
-/// A partition with `messages` messages on every replica.
-pub(crate) fn filled(count: usize, durability: DurabilityPolicy, messages: u64) -> World {
-    let options = TopicOptions {
-        durability,
-        ..TopicOptions::default()
-    };
-    let mut world = World::new(count, Limits::tiny(), spec(options), 1);
-    send(&mut world, 0..messages);
-    world.converge(200);
-    world
-}
-
-pub(crate) fn send(world: &mut World, offsets: std::ops::Range<u64>) {
-    for n in offsets {
-        assert_eq!(world.send(&[text(n)]), world.offset_of(n));
-    }
-}
-
-pub(crate) fn expect(world: &mut World, at: usize, count: u64) {
-    let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
-    assert_eq!(world.all_messages(at), wanted, "node {at}");
 }
 
 pub(crate) fn unready(world: &World, at: usize) -> Option<Unready> {
@@ -56,32 +29,14 @@ pub(crate) fn await_ready(world: &mut World) {
     assert!(world.run_until(6_000, is_ready), "{}", world.picture());
 }
 
-pub(crate) fn losses(world: &mut World) -> Vec<LossCause> {
-    let planes = world.nodes.iter_mut().filter_map(|it| it.plane.as_mut());
-    let losses = planes.flat_map(|plane| plane.take_losses());
-    losses.map(|loss| loss.cause).collect()
-}
-
 /// Takes a node down, and the partition's directory away.
 fn lose_directory(world: &mut World, at: usize) {
     world.crash(at, false);
     let disk = &mut world.nodes[at].disk;
-    let (queue, token, path) = (QueueId(1), 1, path(DIRECTORY));
+    let path = path(FOLDER);
     let parent = path.parent().unwrap();
-    for op in [
-        DiskOp::RemoveTree { path },
-        DiskOp::SyncDir { path: parent },
-    ] {
-        disk.submit(DiskRequest { queue, token, op });
-        disk.poll().unwrap().result.unwrap();
-    }
-}
-
-/// Takes a node down, and its disk away.
-pub(crate) fn lose_disk(world: &mut World, at: usize) {
-    world.crash(at, false);
-    world.nodes[at].disk = MemoryDisk::new();
-    world.nodes[at].refilled_revision = world.spec.created_revision;
+    execute(disk, DiskOp::RemoveTree { path });
+    execute(disk, DiskOp::SyncDir { path: parent });
 }
 
 fn assert_refuses_reads(world: &mut World, at: usize) {
@@ -95,7 +50,7 @@ fn assert_refuses_reads(world: &mut World, at: usize) {
 
 #[test]
 fn a_lost_disk_is_refilled_without_a_write_when_the_last_record_is_damaged() {
-    let log = path(&format!("{DIRECTORY}/prepares-7/prepares.wal"));
+    let log = path(&format!("{FOLDER}/prepares-7/prepares.wal"));
     for (damaged, is_cut) in [
         (&[0][..], false),
         (&[1], true),
@@ -320,13 +275,7 @@ fn single_node_refuses_a_missing_directory_and_then_reuses_no_offset() {
             world.tick(100);
             assert_eq!(unready(&world, 0), Some(Unready::DirectoryMissing));
             assert_refuses_reads(&mut world, 0);
-            assert!(
-                world.nodes[0]
-                    .disk
-                    .list(&path(DIRECTORY))
-                    .unwrap()
-                    .is_empty()
-            );
+            assert!(world.nodes[0].disk.list(&path(FOLDER)).unwrap().is_empty());
             world.crash(0, false);
             world.nodes[0].options.force_lead = GroupSelection::Groups([group()].into());
             world.boot(0);
@@ -440,7 +389,7 @@ fn messages_that_the_group_lost_are_quarantined_and_reported() {
     await_ready(&mut world);
     expect(&mut world, 0, 12);
     assert_eq!(losses(&mut world), [LossCause::Diverged]);
-    let (disk, parent) = (&world.nodes[0].disk, path(DIRECTORY).parent().unwrap());
+    let (disk, parent) = (&world.nodes[0].disk, path(FOLDER).parent().unwrap());
     let entries = disk.list(&parent).unwrap();
     let fenced = entries.iter().find(|it| it.name.starts_with("3.fenced."));
     let folder = parent.join(&fenced.unwrap().name).unwrap();

@@ -1,41 +1,20 @@
 //! Scenarios for the deliberate bugs of this plane that no search over simulator seeds finds.
 //! Each passes as the code is, and fails with its bug switched on.
 
-use std::ops::Range;
-
 use biplane_journal::DiskPath;
-use biplane_partition_plane::{DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions};
+use biplane_partition_plane::{GroupStatus, Input, Limits, TopicOptions};
 use biplane_vsr::mutation::Bug;
 use biplane_wire::{
     Command, Message, ReplicaId, RequestStartViewHeader, StartViewChangeHeader, View,
     decode_replica,
 };
 
+use crate::support::steps::{cluster, expect, isolate, send, text};
 use crate::support::world::World;
 use crate::support::*;
 
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
-/// Three replicas, led by node 0.
-fn cluster() -> World {
-    World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1)
-}
-
 fn status(world: &World, at: usize) -> GroupStatus {
     world.status(at).expect("the node runs")
-}
-
-fn send(world: &mut World, offsets: Range<u64>) {
-    for n in offsets {
-        assert_eq!(world.send(&[text(n)]), n);
-    }
-}
-
-/// Cuts the links of this node, and restores all others.
-fn isolate(world: &mut World, at: usize) {
-    world.cut = (0..3).flat_map(|it| [(at, it), (it, at)]).collect();
 }
 
 /// These nodes learn from metadata that the partition was purged.
@@ -53,15 +32,12 @@ fn await_purged(world: &mut World, at: usize) {
 
 fn assert_all_hold(world: &mut World, count: u64) {
     world.converge(6000);
-    let expected: Vec<_> = (0..count).map(|n| (n, text(n))).collect();
-    for at in 0..3 {
-        assert_eq!(world.all_messages(at), expected, "node {at}");
-    }
+    (0..3).for_each(|at| expect(world, at, count));
 }
 
 /// Node 2 alone, with metadata that is not confirmed to be up to date.
 fn unconfirmed() -> World {
-    let mut world = cluster();
+    let mut world = cluster(3);
     send(&mut world, 0..1);
     world.converge(200);
     world.drop_barriers();
@@ -121,7 +97,7 @@ fn far_replica_that_climbs_as_fast_is_followed_in_the_end() {
 #[test]
 fn deposed_primary_takes_back_the_offsets_of_its_dropped_batches() {
     Bug::OffsetNotRewound.assert_caught_by(|| {
-        let mut world = cluster();
+        let mut world = cluster(3);
         send(&mut world, 0..1);
         world.converge(200);
         isolate(&mut world, 0);
@@ -136,10 +112,7 @@ fn deposed_primary_takes_back_the_offsets_of_its_dropped_batches() {
 #[test]
 fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
     Bug::EmptyFolderClaimsView.assert_caught_by(|| {
-        let options = TopicOptions {
-            durability: DurabilityPolicy::Persisted,
-            ..TopicOptions::default()
-        };
+        let options = TopicOptions::persisted();
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
         world.crash(0, false);
         send(&mut world, 0..60);
@@ -170,7 +143,7 @@ fn directory_that_replaces_a_damaged_one_claims_no_log_view() {
 #[test]
 fn backup_purges_where_the_log_says() {
     Bug::PurgeAtOnce.assert_caught_by(|| {
-        let mut world = cluster();
+        let mut world = cluster(3);
         send(&mut world, 0..1);
         world.converge(200);
         purge(&mut world, &[2]);
@@ -189,7 +162,7 @@ fn backup_purges_where_the_log_says() {
 #[test]
 fn pending_purge_spares_a_state_from_after_it() {
     Bug::PurgeAfterInstall.assert_caught_by(|| {
-        let mut world = cluster();
+        let mut world = cluster(3);
         send(&mut world, 0..1);
         world.converge(1000);
         // It reaches the marker while a flush is stuck, which delays the purge.

@@ -4,6 +4,7 @@ use biplane_journal::{Disk, DiskPath, Fate, MemoryDisk, Unsynced, UnsyncedKind};
 use biplane_partition_plane::{ConsumerKey, Input, Limits, Strategy, TopicOptions, batch, poll};
 
 use crate::support::host::Spec;
+use crate::support::steps::segments_of;
 use crate::support::*;
 
 fn texts(from: u64, count: u64) -> Vec<Vec<u8>> {
@@ -97,10 +98,7 @@ fn acknowledged_messages_and_positions_survive_a_kill() {
 
 #[test]
 fn segments_roll_and_old_messages_are_read_from_disk() {
-    let options = TopicOptions {
-        segment_size: 2000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(2000);
     let limits = Limits {
         poll_bytes_max: 1 << 20,
         ..Limits::tiny()
@@ -136,10 +134,7 @@ fn segments_roll_and_old_messages_are_read_from_disk() {
 
 #[test]
 fn a_poll_by_time_finds_its_batch_in_memory_and_on_disk() {
-    let options = TopicOptions {
-        segment_size: 1000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1000);
     let mut single = Single::new(Limits::tiny());
     single.open(spec(options.clone()));
     let mut times = Vec::new();
@@ -244,10 +239,7 @@ fn keys_beyond_the_limit_are_refused_and_known_ones_stay_writable() {
 /// none.
 #[test]
 fn no_power_loss_leaves_a_hole_between_two_segments() {
-    let options = TopicOptions {
-        segment_size: 300,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(300);
     let mut cuts = 0;
     'cuts: for cut in 0.. {
         let mut single = Single::new(Limits::tiny());

@@ -1,20 +1,16 @@
 //! Sync rounds on a disk whose syncs take longer than a flush may wait.
 
-use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fate, Fault};
-use biplane_partition_plane::{CHECKPOINTS_FILE, Limits, TopicOptions};
+use biplane_journal::{DiskErrorKind, DiskOp, DiskVerb, Fate, Fault};
+use biplane_partition_plane::CHECKPOINTS_FILE;
 
+use crate::support::steps::{cluster, file, text};
 use crate::support::world::World;
-use crate::support::*;
 
 const NODE: usize = 1;
 /// Enough for a flush, on a backup too.
 const SEND_TICKS: u64 = 12;
 /// Those of several rounds, which replace the file of checkpoints.
 const SENDS: u64 = 60;
-
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
-}
 
 pub(crate) fn syncs(op: &DiskOp) -> bool {
     matches!(
@@ -27,13 +23,9 @@ pub(crate) fn syncs(op: &DiskOp) -> bool {
     )
 }
 
-fn text(number: u64) -> Vec<u8> {
-    format!("message {number}").into_bytes()
-}
-
 /// Three replicas with their files and one message.
 fn started() -> World {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     world.send(&[text(0)]);
     world.tick(600);
     world
@@ -59,7 +51,7 @@ fn checkpoint_bytes(world: &World) -> usize {
 /// The messages of a replica that starts on the disk of `NODE` after a crash, without peers. All of
 /// them must be the result of its ops.
 fn found_after_crash(world: &World, fate: &Fate) -> u64 {
-    let mut other = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut other = cluster(3);
     other.crash(NODE, false);
     other.nodes[NODE].disk = world.nodes[NODE].disk.clone();
     other.nodes[NODE].disk.clear_faults();

@@ -11,7 +11,8 @@ use biplane_partition_plane::{CHECKPOINTS_FILE, Input, LossCause};
 
 use self::cases::*;
 use crate::forks::contains;
-use crate::held::{KEY, SEGMENT, file, plane, text};
+use crate::held::{KEY, SEGMENT, text};
+use crate::support::steps::{execute, file, identity, plane};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -72,7 +73,7 @@ fn a_restored_folder_keeps_its_messages_whatever_its_generation_says() {
         harm(disk, name, Harm::Delete);
     }
     for (name, bytes) in restored_files(
-        identity(world),
+        identity(world, 0),
         &world.spec.log(),
         &Contents::new(4, [(KEY, 3)]),
     ) {
@@ -114,7 +115,7 @@ fn a_state_transfer_records_its_purge_as_finished() {
         end(&mut world, End::Stop);
         harm(&mut world.nodes[0].disk, GENERATION, Harm::Delete);
         assert_eq!(missing(&world), []);
-        let stopped = StoppedNode::open(identity(&world), &world.nodes[0].disk);
+        let stopped = StoppedNode::open(identity(&world, 0), &world.nodes[0].disk);
         let contents = stopped.read(&world.spec.log(), &mut |_, _| ControlFlow::Continue(()));
         assert_eq!(contents.unwrap().offsets[&KEY], 3);
     }

@@ -4,12 +4,13 @@
 //! The identity of a partition's prepare does not cover the batch, so no checksum shows a wrong
 //! stamp. Without this check, replicas could store one message under different offsets.
 
-use biplane_partition_plane::{Input, Limits, TopicOptions};
+use biplane_partition_plane::Input;
 use biplane_vsr::Ignored;
 use biplane_wire::{HEADER_SIZE, Message, PrepareHeader, ReplicaId, decode_replica, stamp_batch};
 
+use crate::support::steps::cluster;
 use crate::support::world::World;
-use crate::support::{group, send_request, spec};
+use crate::support::{group, send_request};
 
 /// The partition of [`group`].
 const PARTITION: u32 = 3;
@@ -31,7 +32,7 @@ fn deliver(world: &mut World, from: usize, to: usize, prepare: Message) {
 
 #[test]
 fn a_backup_refuses_a_batch_with_a_wrong_stamp() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     assert_eq!(world.send(&[b"first".to_vec()]), 0);
     world.converge(50);
     let primary = world.primary().unwrap();

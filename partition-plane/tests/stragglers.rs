@@ -1,46 +1,19 @@
 //! Tests a replica that lags behind the others: what it accepts while it catches up, and how its
 //! old files are treated.
 
-use std::ops::Range;
-
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, QueueId};
+use biplane_journal::DiskView;
 use biplane_partition_plane::{
-    CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, GroupStatus, Input, Limits, TopicOptions,
+    CHECKPOINTS_FILE, ConsumerKey, DurabilityPolicy, GroupStatus, Input,
 };
 use biplane_vsr::ReplicaSet;
 use biplane_wire::{Command, Message, Op, ReplicaId, decode_replica};
 
+use crate::support::steps::{delete, expect, file, filled, send};
 use crate::support::world::World;
 use crate::support::*;
 
 const STRAGGLER: usize = 2;
 const KEY: ConsumerKey = ConsumerKey::Consumer(1);
-
-fn text(offset: u64) -> Vec<u8> {
-    format!("message {offset}").into_bytes()
-}
-
-fn file(name: &str) -> DiskPath {
-    DiskPath::new(&format!("streams/1/topics/2/partitions/3/{name}")).unwrap()
-}
-
-/// Three replicas with `count` messages, led by node 0.
-fn filled(durability: DurabilityPolicy, count: u64) -> World {
-    let options = TopicOptions {
-        durability,
-        ..TopicOptions::default()
-    };
-    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-    send(&mut world, 0..count);
-    world.converge(200);
-    world
-}
-
-fn send(world: &mut World, offsets: Range<u64>) {
-    for offset in offsets {
-        assert_eq!(world.send(&[text(offset)]), offset);
-    }
-}
 
 fn store(world: &mut World, request: u64, offset: u64) {
     let token = world.submit(0, store_request(0x77, request, KEY, offset));
@@ -80,15 +53,12 @@ fn assert_all_hold(world: &mut World, count: u64) {
     world.converge(3_000);
     // A replica that has just caught up may refuse polls for a moment.
     world.tick(20);
-    let expected: Vec<_> = (0..count).map(|offset| (offset, text(offset))).collect();
-    for at in 0..3 {
-        assert_eq!(world.all_messages(at), expected, "node {at}");
-    }
+    (0..3).for_each(|at| expect(world, at, count));
 }
 
 #[test]
 fn live_batch_that_a_repaired_one_has_overtaken_sets_nothing_aside() {
-    let mut world = filled(DurabilityPolicy::Persisted, 1);
+    let mut world = filled(3, DurabilityPolicy::Persisted, 1);
     let applied = status(&world, STRAGGLER).commit_min;
     world.cut = vec![(0, STRAGGLER), (1, STRAGGLER)];
     send(&mut world, 1..3);
@@ -116,18 +86,11 @@ fn live_batch_that_a_repaired_one_has_overtaken_sets_nothing_aside() {
 
 /// The stopped node then stands by the number of its messages.
 fn lose_position(world: &mut World, at: usize) {
-    let path = file(CHECKPOINTS_FILE);
-    let disk = &mut world.nodes[at].disk;
-    disk.submit(DiskRequest {
-        queue: QueueId(1),
-        token: 1,
-        op: DiskOp::Remove { path },
-    });
-    disk.poll().unwrap().result.unwrap();
+    delete(&mut world.nodes[at].disk, &file(CHECKPOINTS_FILE));
 }
 
 fn with_straggler_without_position() -> World {
-    let mut world = filled(DurabilityPolicy::Replicated, 10);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 10);
     stop_straggler(&mut world);
     lose_position(&mut world, STRAGGLER);
     world
@@ -201,7 +164,7 @@ fn nor_does_one_whose_metadata_was_current_before_it_was_cut_off() {
 fn repaired_consumer_offset_waits_for_the_op_that_stored_it() {
     let stored =
         |world: &mut World| world.call(STRAGGLER, |plane, _| plane.stored_offsets(group()));
-    let mut world = filled(DurabilityPolicy::Persisted, 2);
+    let mut world = filled(3, DurabilityPolicy::Persisted, 2);
     store(&mut world, 1, 1);
     stop_straggler(&mut world);
     let disk = &mut world.nodes[STRAGGLER].disk;
@@ -223,7 +186,7 @@ fn repaired_consumer_offset_waits_for_the_op_that_stored_it() {
 
 #[test]
 fn primary_on_a_new_base_serves_its_state_although_an_offset_file_is_unreadable() {
-    let mut world = filled(DurabilityPolicy::Replicated, 5);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 5);
     world.tick(50);
     world.crash(STRAGGLER, false);
     send(&mut world, 5..10);
@@ -249,7 +212,7 @@ fn primary_on_a_new_base_serves_its_state_although_an_offset_file_is_unreadable(
 
 #[test]
 fn a_backup_whose_first_files_hang_is_not_ready() {
-    let mut world = filled(DurabilityPolicy::Replicated, 0);
+    let mut world = filled(3, DurabilityPolicy::Replicated, 0);
     let is_ready =
         |world: &mut World| world.call(STRAGGLER, |plane, _| plane.unready().count() == 0);
     // So it misses no heartbeat.

@@ -8,10 +8,10 @@ use biplane_wire::GroupId;
 
 use crate::forks::contains;
 use crate::held::{
-    KEY, SETTLE_TICKS, assert_serves, assert_written, fill, flushed, plane, restart_all, start_as,
-    text,
+    KEY, SETTLE_TICKS, assert_serves, assert_written, fill, flushed, start_as, text,
 };
 use crate::support::host::Spec;
+use crate::support::steps::{plane, restart_all};
 use crate::support::world::World;
 use crate::support::*;
 

@@ -1,14 +1,15 @@
 //! Damage to the tail log, or to the checkpoint that it continues: what is reported and what is
 //! quarantined. A crash alone is neither.
 
-use biplane_journal::{Disk as _, DiskOp, DiskPath, DiskRequest, DiskVerb, Fate};
-use biplane_journal::{MemoryDisk, QueueId};
+use biplane_journal::MemoryDisk;
+use biplane_journal::{DiskPath, DiskVerb, Fate};
 use biplane_partition_plane::offline::{Lack, StoppedNode, uses_tail_log};
 use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::{Input, LossCause};
 use biplane_wire::ReplicaId;
 
-use crate::held::{SETTLE_TICKS, assert_serves, file, fill, plane, restart_all, text};
+use crate::held::{SETTLE_TICKS, assert_serves, fill, text};
+use crate::support::steps::{delete, file, plane, restart_all};
 use crate::support::world::World;
 use crate::support::*;
 use crate::tail::{ROUND_TICKS, add_siblings, holding, log_files, start};
@@ -17,16 +18,6 @@ const SYNC_DELAY_TICKS: u64 = 500;
 
 fn manifest() -> DiskPath {
     DiskPath::new("streams/tail.manifest").unwrap()
-}
-
-pub(crate) fn execute(disk: &mut MemoryDisk, op: DiskOp) {
-    let (queue, token) = (QueueId(0), 0);
-    disk.submit(DiskRequest { queue, token, op });
-    disk.poll().unwrap().result.unwrap();
-}
-
-pub(crate) fn delete(disk: &mut MemoryDisk, path: &DiskPath) {
-    execute(disk, DiskOp::Remove { path: path.clone() });
 }
 
 /// What `verify` says of the log on this disk.

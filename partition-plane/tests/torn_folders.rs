@@ -4,6 +4,7 @@
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fault};
 use biplane_partition_plane::{Limits, TopicOptions};
 
+use crate::support::steps::segments_of;
 use crate::support::world::World;
 use crate::support::*;
 
@@ -26,10 +27,7 @@ fn fenced(world: &World) -> Vec<String> {
 /// Segments of three messages, which no round has synced. On the `victims` a power cut has left one
 /// batch of the first segment, and so many bytes of the next batch.
 fn torn(victims: &[usize], torn_bytes: usize) -> World {
-    let options = TopicOptions {
-        segment_size: 1_000,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1_000);
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
     for number in 0..MESSAGES {
         world.send(&[vec![number; 100]]);
@@ -172,10 +170,7 @@ fn segments_that_cannot_leave_their_folder_are_quarantined_in_it() {
 
 #[test]
 fn a_prepare_log_that_cannot_leave_its_folder_is_quarantined_in_it() {
-    let options = TopicOptions {
-        durability: biplane_partition_plane::DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let options = TopicOptions::persisted();
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
     world.send(&[vec![1; 100]]);
     world.converge(ROUND_TICKS);

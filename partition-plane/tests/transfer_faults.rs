@@ -6,19 +6,13 @@ use biplane_journal::{
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
 
 use crate::support::host::Spec;
+use crate::support::steps::{FOLDER, segments_of, send_anywhere, text, topic_of};
 use crate::support::world::World;
 use crate::support::*;
 
-fn text(n: u64) -> Vec<u8> {
-    format!("message {n}").into_bytes()
-}
-
 /// Three replicas of a partition with small segments.
 fn world() -> World {
-    let options = TopicOptions {
-        segment_size: 1500,
-        ..TopicOptions::default()
-    };
+    let options = segments_of(1500);
     World::new(3, Limits::tiny(), spec(options), 1)
 }
 
@@ -37,9 +31,7 @@ fn segments_are_hashed_while_a_peer_is_away() {
         }
         // The first pass of the scrub finds nothing to read.
         world.tick(200);
-        for n in 0..50 {
-            world.send(&[text(n)]);
-        }
+        send_anywhere(&mut world, 0..50);
         world.converge(50);
         let primary = world.primary().unwrap();
         let plane = world.nodes[primary].plane.as_ref().unwrap();
@@ -69,9 +61,7 @@ fn a_transfer_goes_on_after_a_write_that_failed() {
     for verb in [DiskVerb::Write, DiskVerb::Sync] {
         for after in (0..40).step_by(2) {
             let mut world = world();
-            for n in 0..50 {
-                world.send(&[text(n)]);
-            }
+            send_anywhere(&mut world, 0..50);
             world.converge(50);
             let backup = (world.primary().unwrap() + 2) % 3;
             world.crash(backup, false);
@@ -98,16 +88,12 @@ fn a_segment_that_was_to_be_kept_and_is_gone_is_pulled() {
     for node in &mut world.nodes {
         node.conditions.features.retention_markers = false;
     }
-    for n in 0..30 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..30);
     // Only what is synced is deleted.
     world.tick(600);
     let backup = (world.primary().unwrap() + 2) % 3;
     world.crash(backup, false);
-    for n in 30..90 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 30..90);
     // It opens its files while it hears nobody, and its disk stands still from then on.
     for other in (0..3).filter(|at| *at != backup) {
         world.cut.extend([(backup, other), (other, backup)]);
@@ -198,21 +184,13 @@ fn an_install_that_was_cut_short_is_done_again_with_its_positions() {
     assert!(cuts > 20, "an install has many steps: {cuts}");
 }
 
-const FOLDER: &str = "streams/1/topics/2/partitions/3";
-
 /// Power failed when an install had removed the old segments and the new ones had no names. The
 /// primary goes as well, and the next one by number is the replica without segments.
 #[test]
 fn replica_whose_install_was_cut_short_does_not_lead_without_its_messages() {
-    let options = TopicOptions {
-        segment_size: 1500,
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
+    let options = topic_of(DurabilityPolicy::Persisted, 1500);
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-    for n in 0..50 {
-        world.send(&[text(n)]);
-    }
+    send_anywhere(&mut world, 0..50);
     world.converge(200);
     let primary = world.primary().unwrap();
     let bare = (primary + 1) % 3;

@@ -1,11 +1,12 @@
 //! Frames for a partition whose creation this node has not applied yet.
 
-use biplane_partition_plane::{Input, Limits, TopicOptions};
+use biplane_partition_plane::{Input, TopicOptions};
 use biplane_wire::{
     Command, GroupId, Message, Op, ReplicaId, StartViewChangeHeader, View, decode_replica,
 };
 
 use crate::support::host::Spec;
+use crate::support::steps::cluster;
 use crate::support::world::World;
 use crate::support::{CLUSTER, host, send_request_to, spec};
 
@@ -36,7 +37,7 @@ fn start_view_change(world: &mut World, group: GroupId) {
 
 #[test]
 fn a_prepare_waits_for_its_unknown_partition_and_other_frames_are_dropped() {
-    let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    let mut world = cluster(3);
     // With barriers, a peer would send nothing until this node knows the partition.
     world.drop_barriers();
     let group = GroupId::partition(1, 2, 4).unwrap();

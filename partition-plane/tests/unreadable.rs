@@ -6,7 +6,7 @@ use std::ops::Range;
 use biplane_journal::DiskPath;
 use biplane_partition_plane::recovery::unreadable::{FailedFile, clear};
 
-use crate::held::file;
+use crate::support::steps::file;
 
 const CONTENT: u8 = 7;
 

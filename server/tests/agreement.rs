@@ -10,16 +10,15 @@ mod time;
 use serde_json::{Value, json};
 
 use crate::backup::site::Site;
-use crate::support;
-use crate::support::shim;
+
+use crate::support::dev_cluster::text;
 use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::{server, shim};
 
 /// Nodes with the topics, of which `node` loads a shim.
 fn with_shim(nodes: usize, node: usize, variables: &[(&str, &str)]) -> (Site, shim::Shim) {
     let (mut site, shim) = (Site::new(nodes), shim::Shim::new());
-    for (name, value) in shim.variables() {
-        site.cluster.set(node, name, &value);
-    }
+    site.cluster.preload(node, &shim.variables());
     for (name, value) in variables {
         site.cluster.set_all(name, value);
     }
@@ -50,10 +49,7 @@ fn http(site: &mut Site, node: usize, bearer: &str, line: &str, body: &Value) ->
 /// The token of a login, unless it is refused.
 fn log_in(site: &mut Site, node: usize, name: &str, password: &str) -> Option<String> {
     let body = json!({ "username": name, "password": password });
-    let answer = http(site, node, "", "POST /users/login", &body);
-    answer.json()["access_token"]["token"]
-        .as_str()
-        .map(str::to_owned)
+    http(site, node, "", "POST /users/login", &body).token()
 }
 
 /// Waits until a node names this reason for not being ready; the reason.
@@ -65,21 +61,6 @@ pub(crate) fn wait_reason(site: &mut Site, node: usize, code: &str) -> Value {
             .find(|it| it["code"] == code)
             .cloned()
             .ok_or(answer.to_string())
-    })
-}
-
-/// Waits until a node has a warning with this code; its message.
-fn wait_warning(site: &mut Site, node: usize, code: &str) -> String {
-    site.cluster.wait(code, |cluster| {
-        let warnings = &cluster.report(node)?["warnings"];
-        let found = warnings
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|it| it["code"] == code);
-        found
-            .map(|it| it["message"].to_string())
-            .ok_or(warnings.to_string())
     })
 }
 
@@ -103,16 +84,8 @@ pub(crate) fn one_leader_among(site: &mut Site, nodes: &[usize]) -> usize {
 
 /// Runs a subcommand as root against a node; whether it succeeds, and what it prints.
 pub(crate) fn command(site: &Site, node: usize, words: &[&str]) -> (bool, String) {
-    let mut command = std::process::Command::new(support::server::program_under_test());
-    let address = site.cluster.ports(node).http.address.to_string();
-    command.args(words).args(["--address", &address]);
-    command.envs([
-        ("BIPLANE_USERNAME", support::USER),
-        ("BIPLANE_PASSWORD", support::PASSWORD),
-    ]);
-    let output = command
-        .env_remove("BIPLANE_TOKEN")
-        .output()
-        .expect("the command runs");
-    (output.status.success(), support::dev_cluster::text(&output))
+    let program = std::process::Command::new(server::program_under_test());
+    let mut command = server::as_root(program, site.cluster.ports(node).http.address, words);
+    let output = command.output().expect("the command runs");
+    (output.status.success(), text(&output))
 }

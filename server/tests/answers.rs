@@ -29,7 +29,7 @@ mod workers;
 use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::web::{self, WebAnswer};
 
 /// A cluster that is ready, and root's token.
 fn ready(setup: Setup, variables: &[(&str, &str)]) -> (Deployment, String) {
@@ -53,17 +53,8 @@ fn rare_heartbeats() -> Setup {
 
 /// One HTTP request; `line` is method and target.
 fn http(cluster: &Deployment, node: usize, token: &str, line: &str, body: Value) -> WebAnswer {
-    let (method, target) = line.split_once(' ').expect("method and target");
-    let body = (!body.is_null()).then(|| body.to_string());
-    let request = WebRequest {
-        method,
-        target,
-        bearer: Some(token),
-        content_type: Some("application/json"),
-        body: body.as_deref().map(str::as_bytes),
-        ..WebRequest::default()
-    };
-    web::send(cluster.ports(node).http.address, &request).expect("an answer")
+    let address = cluster.ports(node).http.address;
+    web::call(address, Some(token), line, &body).expect("an answer")
 }
 
 /// The same, which must succeed; its JSON.

@@ -19,7 +19,7 @@ use crate::agreement::{command, one_leader_among};
 use crate::backup::site::{STREAM, Site};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::shim::Shim;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 /// Three nodes whose links can be cut, with the stream and no topic. Node 0 leads.
 fn with_links(variables: &[(&str, &str)]) -> Site {
@@ -41,7 +41,7 @@ fn with_links(variables: &[(&str, &str)]) -> Site {
 fn lead(site: &mut Site, node: usize) {
     wait_until("the lead to move", LIMIT, || {
         let (has_moved, told) = command(site, 0, &["lead", &node.to_string()]);
-        has_moved.then_some(()).ok_or(told)
+        ensure(has_moved, told)
     });
     one_leader_among(site, &[node]);
 }
@@ -49,9 +49,7 @@ fn lead(site: &mut Site, node: usize) {
 fn restart_with_shim(site: &mut Site, node: usize) -> Shim {
     let shim = Shim::new();
     site.cluster.stop(&[node]);
-    for (name, value) in shim.variables() {
-        site.cluster.set(node, name, &value);
-    }
+    site.cluster.preload(node, &shim.variables());
     site.cluster.start(node);
     site.cluster.wait_ready(node);
     shim
@@ -92,9 +90,7 @@ fn assert_all_serve(site: &mut Site, partition: (&str, u32), count: u64, size: u
                     .outages
                     .position(since_restore.unwrap_or(*offset))?;
             }
-            (found == expected)
-                .then_some(())
-                .ok_or(format!("{found:?}"))
+            ensure(found == expected, format!("{found:?}"))
         });
     }
 }

@@ -91,9 +91,8 @@ impl Site {
         site.cluster = Deployment::new(setup);
         site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
         for node in site.cluster.all() {
-            for (variable, value) in power.variables(&site.cluster.data(node)) {
-                site.cluster.set(node, variable, &value);
-            }
+            site.cluster
+                .preload(node, &power.variables(&site.cluster.data(node)));
         }
         (site, power)
     }

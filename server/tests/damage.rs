@@ -21,9 +21,9 @@ use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, Operation};
 
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::unwrapped;
 use crate::support::web_cluster::WebCluster;
 use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{ensure, unwrapped};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Both topics of the stream `shop`, by number; each is named after its durability.
@@ -98,9 +98,8 @@ impl Scene {
         for number in numbers {
             let body = send_body("shop", topic, 0, u128::from(number), &payload(number));
             let reply = wait_until("an acknowledgement", LIMIT, || {
-                client.next_request();
                 client
-                    .write(Operation::SendMessages, &body)
+                    .write_next(Operation::SendMessages, &body)
                     .map_err(|error| {
                         assert!(matches!(error, RawError::Status(NOT_ACCEPTED)), "{error}");
                         if self.cluster.len() > 1 {
@@ -127,7 +126,7 @@ impl Scene {
                     .all(|it| it.payload == payload(it.id as u64))
             );
             let found: Vec<u64> = messages.iter().map(|it| it.offset).collect();
-            (found == offsets).then_some(()).ok_or(format!("{found:?}"))
+            ensure(found == offsets, format!("{found:?}"))
         });
     }
 
@@ -170,17 +169,12 @@ impl Scene {
     /// Waits until `biplane status` exits with `code` and prints each of `texts`.
     fn await_status(&self, code: i32, texts: &[&str]) {
         wait_until(&format!("status {code} with {texts:?}"), LIMIT, || {
-            let output = server::program()
-                .args(["status", "--address", &self.cluster.address(0).to_string()])
-                .envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)])
-                .env_remove("BIPLANE_TOKEN")
-                .output()
-                .expect("the command runs");
+            let mut status =
+                server::as_root(server::program(), self.cluster.address(0), &["status"]);
+            let output = status.output().expect("the command runs");
             let text = unwrapped(&String::from_utf8_lossy(&output.stdout));
             let has_all = texts.iter().all(|it| text.contains(it));
-            (output.status.code() == Some(code) && has_all)
-                .then_some(())
-                .ok_or(text)
+            ensure(output.status.code() == Some(code) && has_all, text)
         });
     }
 

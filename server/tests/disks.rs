@@ -18,6 +18,8 @@ use serde_json::json;
 
 use crate::agreement::{one_leader_among, wait_reason};
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says, messages};
+use crate::support::bodies::topic_json;
+use crate::support::ensure;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
 
@@ -101,8 +103,7 @@ fn a_single_node_answers_the_send_that_finds_its_disk_full_and_confirms_it_once_
         // As a quota, this does not show in the free space.
         site.cluster.limit_file_size(0, Some(256 << 10));
         let body = send_body(STREAM, topic, 0, 2, &vec![7; 512 << 10]);
-        client.next_request();
-        let answer = client.write(Operation::SendMessages, &body);
+        let answer = client.write_next(Operation::SendMessages, &body);
         let uncertain = ErrorCode::TransientNotCommitted.as_u32();
         assert!(
             matches!(answer, Err(RawError::Status(code)) if code == uncertain),
@@ -127,9 +128,7 @@ fn a_single_node_answers_the_send_that_finds_its_disk_full_and_confirms_it_once_
 fn a_node_whose_syncs_hang_stops_acknowledging_and_exports_the_age() {
     let mut site = Site::new(1);
     let shim = Shim::new();
-    for (name, value) in shim.variables() {
-        site.cluster.set_all(name, &value);
-    }
+    site.cluster.preload_all(&shim.variables());
     site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "500ms");
     site.start();
     site.create_topics();
@@ -141,9 +140,7 @@ fn a_node_whose_syncs_hang_stops_acknowledging_and_exports_the_age() {
         .wait("the age of unsynced messages", |cluster| {
             let age = cluster.metric(0, "biplane_disk_unsynced_age_seconds")?;
             let behind = cluster.metric(0, "biplane_disk_behind_seconds_total")?;
-            (age > 0.7 && behind > 0.0)
-                .then_some(())
-                .ok_or(format!("{age} s"))
+            ensure(age > 0.7 && behind > 0.0, format!("{age} s"))
         });
     shim.hang_syncs(false);
     client.set_patience(crate::support::deployment::LIMIT);
@@ -156,9 +153,7 @@ fn a_node_whose_syncs_hang_stops_acknowledging_and_exports_the_age() {
 fn a_stop_that_makes_progress_outlasts_its_timeout_and_saves_everything() {
     let mut site = Site::new(1);
     let shim = Shim::new();
-    for (name, value) in shim.variables() {
-        site.cluster.set_all(name, &value);
-    }
+    site.cluster.preload_all(&shim.variables());
     site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
     site.cluster
         .set_all("IGGY_SHARDING_SHUTDOWN_DRAIN_TIMEOUT", "8s");
@@ -166,11 +161,7 @@ fn a_stop_that_makes_progress_outlasts_its_timeout_and_saves_everything() {
         .set_all("IGGY_SHARDING_SHUTDOWN_JOIN_TIMEOUT", "100s");
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));
-    let topic = json!({
-        "name": "many", "partitions_count": 1, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0,
-        "options": { "durability": "replicated" },
-    });
+    let topic = topic_json("many", 1, json!({ "durability": "replicated" }));
     site.post_topic(&topic);
     // Its files are too few for a sync of the file system, so they take their turns.
     let offsets = format!("/streams/{STREAM}/topics/many/consumer-offsets");

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use biplane_wire::request::CreateStream;
-use biplane_wire::{Codec as _, Name, Operation, Options};
+use biplane_wire::Operation;
 use iggy::prelude::*;
 
+use crate::support::bodies::stream_body;
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::sdk::{connect, named};
-use crate::support::{server, wait_until};
+use crate::support::{ensure, server, wait_until};
 
 const LOG: &str = "metadata/journal.wal";
 const SNAPSHOT: &str = "metadata/snapshot.bin";
@@ -84,11 +84,7 @@ fn write(client: &mut RawClient, operation: Operation, body: &[u8]) {
 
 fn create_streams(client: &mut RawClient, numbers: Range<usize>) {
     for name in numbers.map(stream) {
-        let create = CreateStream {
-            name: Name::new(&name).expect("a name"),
-            options: Options::EMPTY,
-        };
-        write(client, Operation::CreateStream, &create.encode());
+        write(client, Operation::CreateStream, &stream_body(&name));
     }
 }
 
@@ -98,9 +94,7 @@ fn assert_streams(cluster: &mut Cluster, count: usize) {
         wait_until(&format!("all streams at node {node}"), LIMIT, || {
             let streams = client.streams().map_err(|error| error.to_string())?;
             let is_whole = streams.keys().cloned().eq((0..count).map(stream));
-            is_whole
-                .then_some(())
-                .ok_or(format!("{:?}", streams.keys()))
+            ensure(is_whole, format!("{:?}", streams.keys()))
         });
     }
 }
@@ -171,9 +165,7 @@ fn last_record_outlasts(how: Harm, is_on_primary: bool) {
             "they serve"
         );
         let tried = views(&cluster) - before;
-        (tried > NODES)
-            .then_some(())
-            .ok_or(format!("{tried} so far"))
+        ensure(tried > NODES, format!("{tried} so far"))
     });
     cluster.start(late);
     assert_streams(&mut cluster, 3);
@@ -218,7 +210,7 @@ fn assert_messages(cluster: &mut Cluster, count: usize) {
             let polled = polled.map_err(|error| error.to_string())?.messages;
             let payloads = polled.iter().map(|message| message.payload.clone());
             let is_whole = payloads.eq((0..count).map(|number| stream(number).into_bytes()));
-            is_whole.then_some(()).ok_or(format!("{polled:?}"))
+            ensure(is_whole, format!("{polled:?}"))
         });
     }
 }
@@ -271,9 +263,7 @@ async fn prepare_logs_and_redo_files_of_a_persisted_topic_heal() {
             let batches = blocks
                 .filter(|block| block.starts_with(b"biplbat1"))
                 .count();
-            (batches > number)
-                .then_some(())
-                .ok_or(format!("{batches} batches"))
+            ensure(batches > number, format!("{batches} batches"))
         });
     }
     assert_messages(&mut cluster, 6);

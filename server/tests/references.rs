@@ -9,15 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::tidy::{report, root};
+
 /// Files that may hold citations.
 const TEXT_FILES: &[&str] = &["rs", "md", "toml", "py", "sh", "txt", "yaml", "html"];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("a workspace")
-        .to_owned()
-}
 
 /// Every file below `folder` with one of these extensions. Build output, data and hidden folders
 /// are left out.
@@ -44,15 +39,6 @@ fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
 fn read(path: &Path) -> String {
     let bytes = fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn report(problems: &[String]) {
-    assert!(
-        problems.is_empty(),
-        "{} problems:\n{}",
-        problems.len(),
-        problems.join("\n")
-    );
 }
 
 /// The lines of a Markdown text outside of fenced code, with their numbers.

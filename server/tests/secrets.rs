@@ -32,9 +32,8 @@ fn start(auth: [String; 3]) -> Deployment {
 
 /// The first login must succeed.
 fn token(nodes: &Deployment, node: usize) -> String {
-    let answer = nodes.http_login(node).expect("an answer").json();
-    let token = answer["access_token"]["token"].as_str();
-    token.expect("a token").to_owned()
+    let answer = nodes.http_login(node).expect("an answer");
+    answer.token().expect("a token")
 }
 
 #[test]

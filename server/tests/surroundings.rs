@@ -11,7 +11,8 @@ use serde_json::json;
 use crate::backup::site::{assert_says, ends_with, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup, success};
-use crate::support::server;
+use crate::support::files::compile_library;
+use crate::support::{ensure, server};
 
 const NAME: &str = "names/node.test";
 
@@ -26,19 +27,8 @@ fn variables(cluster: &Deployment) -> [(&'static str, String); 2] {
 /// The roster gives every node as `node.test`.
 fn surrounded(setup: Setup) -> Deployment {
     let mut cluster = Deployment::new(setup);
-    let compiled = Command::new(std::env::var_os("CC").unwrap_or("cc".into()))
-        .args(["-shared", "-fPIC", "-Wall", "-o"])
-        .arg(cluster.folder().join("shim.so"))
-        .arg(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/surroundings/shim.c"
-        ))
-        .arg("-ldl")
-        .status();
-    assert!(compiled.expect("a C compiler").success());
-    for (variable, value) in variables(&cluster) {
-        cluster.set_all(variable, &value);
-    }
+    compile_library("surroundings/shim.c", &cluster.folder().join("shim.so"));
+    cluster.preload_all(&variables(&cluster));
     cluster.edit_configs(|text| text.replace("ip = \"127.0.0.1\"", "ip = \"node.test\""));
     cluster
 }
@@ -157,9 +147,7 @@ fn stats_give_the_memory_of_the_container() {
                     stats[key].as_str().unwrap().parse().unwrap();
                 size.as_bytes_u64() >> 20
             });
-            (found == expected)
-                .then_some(())
-                .ok_or(format!("{found:?}"))
+            ensure(found == expected, format!("{found:?}"))
         });
     }
 }
@@ -204,11 +192,7 @@ fn a_command_uses_every_address_of_a_name_and_follows_it_when_it_moves() {
             .stdin(input)
             .output()
             .unwrap();
-        output
-            .status
-            .success()
-            .then_some(())
-            .ok_or(format!("{output:?}"))
+        ensure(output.status.success(), format!("{output:?}"))
     };
     produce(&node, "before the move").unwrap();
     let mut consumer = Background::start(&mut command(

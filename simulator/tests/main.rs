@@ -11,6 +11,7 @@ mod mutations;
 mod network;
 mod plays;
 mod replays;
+mod requests;
 mod seeds;
 mod site;
 mod stage;

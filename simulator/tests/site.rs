@@ -9,9 +9,11 @@ use biplane_simulator::play::{Play, Shape};
 use biplane_simulator::{Verdict, overrides, report};
 use biplane_wire::request::{CreateStream, CreateTopic, TopicRequest};
 use biplane_wire::{
-    BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Name, Operation, Options,
-    Partitioning, SendMessages, SendMetadata, TlvBuilder, TlvKind,
+    ClientId, Codec as _, GroupId, Identifier, Name, Operation, Options, Partitioning, TlvBuilder,
+    TlvKind,
 };
+
+use crate::requests;
 
 /// Milliseconds after which a test gives up waiting.
 pub(crate) const WAIT_TIMEOUT: u64 = 600_000;
@@ -382,17 +384,8 @@ impl Session {
 
 impl Producer {
     fn call(&self, serial: u64) -> Call {
-        let mut batch = BatchBuilder::new();
-        batch
-            .push(serial.into(), 1, &vec![7; self.bytes], &[])
-            .expect("a batch");
-        let metadata = SendMetadata {
-            stream: FIRST,
-            topic: FIRST,
-            partitioning: Partitioning::PartitionId(self.partition),
-            messages_count: 1,
-        };
-        let body = SendMessages::encode(&metadata, &batch.finish().expect("a batch"));
+        let to = Partitioning::PartitionId(self.partition);
+        let body = requests::send(0, 0, to, serial.into(), &vec![7; self.bytes]);
         self.session
             .request(serial, group(self.partition), Operation::SendMessages, body)
     }

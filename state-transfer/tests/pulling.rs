@@ -6,8 +6,8 @@ use biplane_vsr::mutation::Bug;
 use biplane_wire::{GroupId, Message, ReplicaId, StateChunkHeader, StateTransferTargetHeader};
 
 use crate::support::{
-    Node, PULLER, SERVER, Source, converse, describe, golden_message, nonce_of, partition_group,
-    pattern, started,
+    Node, PULLER, SERVER, Source, converse, describe, golden_message, node_and_partition, nonce_of,
+    started,
 };
 
 const RETRY: u32 = 10;
@@ -15,14 +15,6 @@ const RETRY: u32 = 10;
 fn metadata() -> (Node, Source) {
     let source = Source::metadata(b"snapshot-bytes", b"table-bytes");
     (Node::new(GroupId::METADATA, 7), source)
-}
-
-fn partition() -> (Node, Source) {
-    let segments = [(0, pattern(40, 1)), (20, pattern(20, 2))];
-    (
-        Node::new(partition_group(), 7),
-        Source::partition(&segments, &pattern(10, 3)),
-    )
 }
 
 #[test]
@@ -196,7 +188,7 @@ fn silent_peer_ends_a_metadata_transfer_in_repair() {
 
 #[test]
 fn progress_forgives_stalls() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let offer = started(&mut node, &mut source);
     node.receive(SERVER, &offer);
     for _ in 0..5 {

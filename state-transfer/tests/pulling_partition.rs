@@ -10,23 +10,15 @@ use biplane_wire::{ManifestEntry, Message, Op, ReplicaId, StateTransferTargetHea
 
 use crate::support;
 use crate::support::{
-    Node, PULLER, SERVER, Source, VIEW, converse, describe, golden_message, nonce_of,
-    partition_group, pattern, started,
+    Node, PULLER, SERVER, Source, VIEW, converse, describe, golden_message, node_and_partition,
+    nonce_of, partition_group, pattern, started,
 };
 
 const RETRY: u32 = 10;
 
-fn partition() -> (Node, Source) {
-    let segments = [(0, pattern(40, 1)), (20, pattern(20, 2))];
-    (
-        Node::new(partition_group(), 7),
-        Source::partition(&segments, &pattern(10, 3)),
-    )
-}
-
 #[test]
 fn chunks_are_pulled_in_lockstep_and_may_be_short() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     let talk = converse(&mut node, &mut source);
     let expected = [
@@ -85,7 +77,7 @@ fn small_artifacts_share_a_round_trip_and_each_byte_is_read_once() {
 
 #[test]
 fn the_end_of_a_pause_repeats_no_request() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     for (_, offer) in source.serve(PULLER, &node.sent_one()) {
         node.receive(SERVER, &offer);
@@ -98,7 +90,7 @@ fn the_end_of_a_pause_repeats_no_request() {
 
 #[test]
 fn only_the_replica_that_was_asked_is_listened_to() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let offer = started(&mut node, &mut source);
     node.receive(ReplicaId(1), &offer);
     assert_eq!(node.ignored, [PullIgnored::WrongSender]);
@@ -131,7 +123,7 @@ fn big_provider() -> Provider {
 
 #[test]
 fn partition_pauses_after_a_transient_refusal_and_asks_the_primary_again() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     source.gate = Gate::Partition(PartitionGate {
         repairing: true,
         ..support::partition_gate()
@@ -162,7 +154,7 @@ fn pause_after_silence(node: &mut Node) -> u32 {
 
 #[test]
 fn pauses_grow_to_about_a_minute_and_each_attempt_moves_on() {
-    let (mut node, _) = partition();
+    let (mut node, _) = node_and_partition();
     node.start(SERVER);
     let mut waits = Vec::new();
     let mut peers = vec![node.take_sent()[0].0.0];
@@ -177,7 +169,7 @@ fn pauses_grow_to_about_a_minute_and_each_attempt_moves_on() {
 /// One peer is silent and the other gets ready while it is asked.
 #[test]
 fn pause_starts_over_when_a_peer_says_later() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     source.gate = Gate::Partition(PartitionGate {
         repairing: true,
         ..support::partition_gate()
@@ -196,7 +188,7 @@ fn pause_starts_over_when_a_peer_says_later() {
 
 #[test]
 fn primary_passes_a_silent_peer_over_for_a_while_when_another_says_later() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     source.gate = Gate::Partition(PartitionGate {
         repairing: true,
         ..support::partition_gate()
@@ -217,7 +209,7 @@ fn primary_passes_a_silent_peer_over_for_a_while_when_another_says_later() {
 #[test]
 fn offers_that_contradict_or_know_less_are_turned_down() {
     let turned_down = |commit_op, commit_max, view, local_max| {
-        let (mut node, mut source) = partition();
+        let (mut node, mut source) = node_and_partition();
         node.view.commit_max = Op(local_max);
         source.commit_op = Op(commit_op);
         source.artifacts[2].1 = commit_op;
@@ -244,7 +236,7 @@ fn offers_that_contradict_or_know_less_are_turned_down() {
 
 #[test]
 fn repair_that_heals_cancels_the_scheduled_attempt() {
-    let (mut node, _) = partition();
+    let (mut node, _) = node_and_partition();
     node.start(SERVER);
     node.ticks(3 * RETRY);
     assert!(node.puller.is_scheduled());
@@ -256,7 +248,7 @@ fn repair_that_heals_cancels_the_scheduled_attempt() {
 
 #[test]
 fn staged_segments_survive_an_offer_that_changes_midway() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let offer = started(&mut node, &mut source);
     node.receive(SERVER, &offer);
     for _ in 0..3 {
@@ -287,7 +279,7 @@ fn staged_segments_survive_an_offer_that_changes_midway() {
 
 #[test]
 fn segment_that_left_the_manifest_is_discarded() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     converse(&mut node, &mut source);
     node.with(|puller, out| puller.reject(None, out));
@@ -311,7 +303,7 @@ fn segment_that_left_the_manifest_is_discarded() {
 
 #[test]
 fn failed_install_starts_over_with_nothing_kept() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     converse(&mut node, &mut source);
     node.with(|puller, out| {
@@ -332,7 +324,7 @@ fn failed_install_starts_over_with_nothing_kept() {
 
 #[test]
 fn nothing_a_peer_says_disturbs_an_install() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     converse(&mut node, &mut source);
     node.with(|puller, out| puller.begin_install(out));
@@ -353,7 +345,7 @@ fn nothing_a_peer_says_disturbs_an_install() {
 
 #[test]
 fn an_install_that_runs_is_not_given_up() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     node.start(SERVER);
     converse(&mut node, &mut source);
     node.with(|puller, out| puller.begin_install(out));
@@ -366,7 +358,7 @@ fn an_install_that_runs_is_not_given_up() {
 
 #[test]
 fn only_the_answer_to_the_open_request_is_awaited() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let offer = started(&mut node, &mut source);
     let header = *offer.header::<StateTransferTargetHeader>();
     assert!(node.puller.awaits_target(SERVER, &header));
@@ -380,7 +372,7 @@ fn only_the_answer_to_the_open_request_is_awaited() {
 
 #[test]
 fn paused_pull_neither_asks_nor_stalls() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let offer = started(&mut node, &mut source);
     node.with(|puller, out| puller.set_paused(true, out));
     node.receive(SERVER, &offer);
@@ -423,7 +415,7 @@ fn groups_beyond_the_ceiling_wait_without_being_charged() {
 
 #[test]
 fn segments_the_owner_has_already_are_not_pulled() {
-    let (mut node, mut source) = partition();
+    let (mut node, mut source) = node_and_partition();
     let own = |frontier, bytes: &[u8]| ManifestEntry {
         kind: artifact_kind::SEGMENT_LOG,
         frontier,
@@ -442,8 +434,8 @@ fn segments_the_owner_has_already_are_not_pulled() {
 #[test]
 fn look_takes_no_place_until_it_goes_on() {
     let mut budget = PullBudget::new(1);
-    let mut looks = partition().0;
-    let mut pulls = partition().0;
+    let mut looks = node_and_partition().0;
+    let mut pulls = node_and_partition().0;
     let mut out = Vec::new();
     budget.begin_tick();
     looks.puller.look(SERVER, &mut out);

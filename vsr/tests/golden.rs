@@ -7,7 +7,7 @@ use biplane_wire::{
 };
 
 use crate::support::solo::Solo;
-use crate::support::{Kind, config};
+use crate::support::{Kind, USED, config};
 
 const CLUSTER: ClusterId = ClusterId(0x462d_a7e8_7bc2_0e8d_b8ba_2787_c805_bb21);
 
@@ -57,11 +57,7 @@ fn seal(message: &Message) -> u128 {
 }
 
 fn row(message: &Message, offset: usize) -> String {
-    hex(&message.to_vec()[offset..offset + 32])
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&message.to_vec()[offset..offset + 32])
 }
 
 #[test]
@@ -123,14 +119,10 @@ fn start_view_change_and_probe() {
     backup.tick(40);
     let sent = backup.sent(Command::StartViewChange);
     assert_eq!(seal(&sent[0].1), 0x9f69_700d_c3c2_9f21);
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let boot = Boot {
         view: View(4),
         log_view: View(4),
-        ..Boot::empty(start)
+        ..Boot::empty(USED)
     };
     let incarnation = 0xfeed_face_cafe_beef_0123_4567_89ab_cdef;
     let mut recovering = Solo::open(
@@ -152,15 +144,11 @@ fn start_view_change_and_probe() {
 #[test]
 fn vote() {
     let chain = chain();
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let boot = Boot {
         view: View(3),
         log_view: View(3),
         log: chain[..4].iter().cloned().map(LogEntry::Intact).collect(),
-        ..Boot::empty(start)
+        ..Boot::empty(USED)
     };
     let mut backup = Solo::open(vector_config(2), boot);
     let mut header = StartViewHeader::new(Command::StartView);
@@ -191,15 +179,11 @@ fn vote() {
 #[test]
 fn announcement() {
     let chain = chain();
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let boot = Boot {
         view: View(3),
         log_view: View(3),
         log: chain.iter().cloned().map(LogEntry::Intact).collect(),
-        ..Boot::empty(start)
+        ..Boot::empty(USED)
     };
     let mut elect = Solo::open(vector_config(1), boot);
     // Nobody answers its probes.

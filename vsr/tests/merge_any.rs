@@ -17,19 +17,7 @@ use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
 
 use crate::support;
-use crate::support::frames::{self, PrepareParts};
-
-fn header(variant: u64, op: u64, parent: Checksum) -> PrepareHeader {
-    let parts = PrepareParts {
-        view: 0,
-        replica: 0,
-        op,
-        commit: 0,
-        parent,
-        variant,
-    };
-    *frames::prepare(parts).header::<PrepareHeader>()
-}
+use crate::support::frames;
 
 /// What a voter says about an op.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,10 +49,10 @@ struct Logs {
 
 impl Logs {
     fn new() -> Self {
-        let first = header(0, 1, Checksum::ZERO);
+        let first = frames::header(0, 1, 0, Checksum::ZERO);
         let chain = |variant| {
-            let two = header(variant, 2, first.frame.checksum());
-            [two, header(variant, 3, two.frame.checksum())]
+            let two = frames::header(variant, 2, 0, first.frame.checksum());
+            [two, frames::header(variant, 3, 0, two.frame.checksum())]
         };
         Self {
             first,

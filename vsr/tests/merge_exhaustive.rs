@@ -13,22 +13,10 @@ use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
 
 use crate::support;
-use crate::support::frames::{self, PrepareParts};
+use crate::support::frames;
 
 const COUNT: u8 = 3;
 const QUORUM: usize = 2;
-
-fn header(variant: u64, op: u64, parent: Checksum) -> PrepareHeader {
-    let parts = PrepareParts {
-        view: 0,
-        replica: 0,
-        op,
-        commit: 0,
-        parent,
-        variant,
-    };
-    *frames::prepare(parts).header::<PrepareHeader>()
-}
 
 /// What one replica has for one op.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -124,8 +112,8 @@ fn prefixes(length: usize) -> Vec<[usize; 3]> {
 
 /// Histories of the first view: a log of two ops, each member holding a prefix.
 fn first_view(first: PrepareHeader) -> Vec<Group> {
-    let two = header(10, 2, first.frame.checksum());
-    let three = header(10, 3, two.frame.checksum());
+    let two = frames::header(10, 2, 0, first.frame.checksum());
+    let three = frames::header(10, 3, 0, two.frame.checksum());
     let log = [two, three];
     let member = |length: usize| Member {
         log_view: 1,
@@ -160,7 +148,7 @@ fn second_view(group: Group, first: PrepareHeader) -> Vec<Group> {
         for adds in [false, true] {
             if adds && log.len() < 2 {
                 let parent = log.last().unwrap_or(&first).frame.checksum();
-                log.push(header(20, log.len() as u64 + 2, parent));
+                log.push(frames::header(20, log.len() as u64 + 2, 0, parent));
             } else if adds {
                 continue;
             }
@@ -282,7 +270,7 @@ fn check(group: &Group, first: PrepareHeader, damaged: bool) {
 
 #[test]
 fn every_small_history_keeps_what_was_committed() {
-    let first = header(10, 1, Checksum::ZERO);
+    let first = frames::header(10, 1, 0, Checksum::ZERO);
     let mut histories = 0;
     for group in first_view(first) {
         check(&group, first, false);
@@ -298,7 +286,7 @@ fn every_small_history_keeps_what_was_committed() {
 /// One member may have lost the readability of one body: at worst the votes do not suffice.
 #[test]
 fn one_damaged_entry_never_loses_what_was_committed() {
-    let first = header(10, 1, Checksum::ZERO);
+    let first = frames::header(10, 1, 0, Checksum::ZERO);
     let mut histories = 0;
     for group in first_view(first) {
         for group in second_view(group, first).into_iter().chain([group]) {

@@ -8,19 +8,10 @@ use biplane_vsr::suffix_merge::{Merge, Vote, VoteEntry, merge};
 use biplane_wire::{Checksum, Op, PrepareHeader, ReplicaId, View};
 
 use crate::support;
-use crate::support::frames::{self, PrepareParts};
+use crate::support::frames;
 
 fn prepare(letter: u8, op: u64, commit: u64, parent: Checksum) -> PrepareHeader {
-    let variant = u64::from(letter);
-    let parts = PrepareParts {
-        view: 0,
-        replica: 0,
-        op,
-        commit,
-        parent,
-        variant,
-    };
-    *frames::prepare(parts).header::<PrepareHeader>()
+    frames::header(letter.into(), op, commit, parent)
 }
 
 /// The prepare of `op` on chain a.

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use biplane_vsr::{Boot, Input, Output, Replica, Resume, Start};
+use biplane_vsr::{Boot, Input, Output, Replica, Resume};
 use biplane_wire::{Command, Message, Op, PrepareHeader, ReplicaFrame, View, decode_replica};
 
 use crate::support::node::TestPlane;
 use crate::support::solo::Solo;
-use crate::support::{Kind, config, frames};
+use crate::support::{Kind, USED, config, frames};
 
 /// Twelve view change timeouts.
 const ABSENT_TICKS: u32 = 600;
@@ -131,16 +131,12 @@ impl Group {
         }
         self.boots += 1;
         (config.incarnation, config.seed) = (0, 100 + self.boots);
-        let start = Start::Used {
-            await_transfer: false,
-            view_floor: View(0),
-        };
         let boot = Boot {
             view: status.view,
             log_view: status.log_view,
             commit_min: status.commit_min,
             commit_min_checksum: old.applied_identity(),
-            ..Boot::empty(start)
+            ..Boot::empty(USED)
         };
         self.replicas[at]
             .insert(Replica::open(config, boot).unwrap())

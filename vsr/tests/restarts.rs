@@ -2,25 +2,21 @@
 //! over another's.
 
 use biplane_vsr::mutation::Bug;
-use biplane_vsr::{Boot, Input, LogEntry, Output, Start, Status};
+use biplane_vsr::{Boot, Input, LogEntry, Output, Status};
 use biplane_wire::{
     Checksum, Command, DoViewChangeHeader, Message, Op, PrepareHeader, Suffix, Typed, View,
 };
 
 use crate::support;
 use crate::support::solo::Solo;
-use crate::support::{Kind, frames};
+use crate::support::{Kind, USED, frames};
 
 /// In view 3, after an earlier run.
 fn used() -> Boot {
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     Boot {
         view: View(3),
         log_view: View(3),
-        ..Boot::empty(start)
+        ..Boot::empty(USED)
     }
 }
 

@@ -162,26 +162,3 @@ pub fn connect(dialer: Dialer, acceptor: Acceptor) -> Exchange {
         }
     }
 }
-
-/// A small seeded generator (xorshift64*), so that a failing run can be repeated from its seed.
-pub struct Prng(u64);
-
-impl Prng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.max(1))
-    }
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
-    }
-    pub fn below(&mut self, limit: usize) -> usize {
-        (self.next() >> 33) as usize % limit
-    }
-    pub fn fill(&mut self, bytes: &mut [u8]) {
-        for byte in bytes {
-            *byte = (self.next() >> 56) as u8;
-        }
-    }
-}

@@ -3,6 +3,8 @@
 
 #![allow(dead_code, unreachable_pub)]
 
+use std::ops::RangeInclusive;
+
 use biplane_journal::{
     DirEntry, Disk, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry, Fate, LogScope,
     MemoryDisk, OpenError, QueueId, Recovered, Unsynced, UnsyncedKind, Wal, WalConfig, WalError,
@@ -51,14 +53,21 @@ pub fn chain_after(
     last: u64,
     variant: u8,
 ) -> Vec<Message> {
-    let mut parent = parent;
-    let mut prepares = Vec::new();
-    for op in first..=last {
-        let message = prepare_of(group, op, parent, variant);
-        parent = checksum(&message);
-        prepares.push(message);
-    }
-    prepares
+    chain_with(group, parent, first..=last, |op| body_of(op, variant))
+}
+
+pub fn chain_with(
+    group: GroupId,
+    mut parent: Checksum,
+    ops: RangeInclusive<u64>,
+    body: impl Fn(u64) -> Vec<u8>,
+) -> Vec<Message> {
+    let next = |op| {
+        let prepare = prepare_with_body(group, op, parent, &body(op));
+        parent = checksum(&prepare);
+        prepare
+    };
+    ops.map(next).collect()
 }
 
 pub fn checksum(message: &Message) -> Checksum {
@@ -295,5 +304,25 @@ impl DiskView for Unreadable {
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         self.disk.list(path)
+    }
+}
+
+/// A seeded generator (xorshift64*).
+pub struct Prng(u64);
+
+impl Prng {
+    pub fn new(seed: u64) -> Self {
+        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+    }
+
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) % bound
+    }
+
+    pub fn bytes(&mut self, len: u64) -> Vec<u8> {
+        (0..len).map(|_| self.below(256) as u8).collect()
     }
 }

@@ -152,16 +152,9 @@ pub fn create_user(
     status: u8,
     permissions: Option<&[u8]>,
 ) -> Vec<u8> {
-    let mut out = cat(&[&name(username), &name(password), &[status]]);
-    match permissions {
-        Some(block) => {
-            out.push(1);
-            out.extend_from_slice(&(block.len() as u32).to_le_bytes());
-            out.extend_from_slice(block);
-        }
-        None => out.push(0),
-    }
-    out
+    let user = cat(&[&name(username), &name(password), &[status]]);
+    // Both requests end with the permissions.
+    update_permissions(&user, permissions)
 }
 
 /// Operation 142.

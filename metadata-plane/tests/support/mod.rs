@@ -58,15 +58,7 @@ pub fn code(state: &mut MetadataState, operation: Operation, body: &[u8]) -> u32
 
 /// Bytes of a hexadecimal text; white space is skipped.
 pub fn hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u8> = text
-        .chars()
-        .filter(|c| !c.is_whitespace())
-        .map(|c| u8::try_from(c.to_digit(16).expect("a digit")).expect("small"))
-        .collect();
-    digits
-        .chunks(2)
-        .map(|pair| pair[0] << 4 | pair[1])
-        .collect()
+    hex::decode(String::from_iter(text.split_whitespace())).expect("hex")
 }
 
 /// Starts a plane with every default.

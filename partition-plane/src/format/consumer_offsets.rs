@@ -314,12 +314,7 @@ mod tests {
 
     #[test]
     fn files_match_the_test_vectors() {
-        let hex = |offset| -> String {
-            encode_file(offset)
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect()
-        };
+        let hex = |offset| hex::encode(encode_file(offset));
         assert_eq!(hex(0), "0000000000000000d9ac876fbb3a7bc7");
         assert_eq!(hex(41), "2900000000000000584d9d3cb7de96e0");
         assert_eq!(hex(101), "6500000000000000ad7f63edfe6feb77");

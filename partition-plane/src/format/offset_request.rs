@@ -120,13 +120,13 @@ pub fn encode(key: ConsumerKey, partition: PartitionKey, offset: Option<u64>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::testing::{PARTITION, hex};
+    use crate::format::testing::PARTITION;
 
     #[test]
     fn auto_commit_store_matches_the_test_vector() {
         let body = encode(ConsumerKey::Consumer(7), PARTITION, Some(101));
         assert_eq!(
-            hex(&body),
+            hex::encode(&body),
             "010104070000000104010000000104020000000103000000650000000000000001"
         );
         let decoded = OffsetRequest::decode(Operation::StoreConsumerOffset, &body).unwrap();

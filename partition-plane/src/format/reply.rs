@@ -172,7 +172,7 @@ pub(crate) fn duplicate(request: &RoutedRequestHeader, replier: &ReplyingReplica
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::testing::{PARTITION, hex};
+    use crate::format::testing::PARTITION;
     use biplane_wire::{ClientId, GroupId, RequestNumber};
 
     const CLUSTER: ClusterId = ClusterId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
@@ -195,16 +195,16 @@ mod tests {
         );
         assert_eq!(reply.size(), 280);
         assert_eq!(
-            hex(reply.body()),
+            hex::encode(reply.body()),
             "010000000100000002000000030000006400000000000000"
         );
         let bytes = reply.to_vec();
         assert_eq!(
-            hex(&bytes[32..64]),
+            hex::encode(&bytes[32..64]),
             "100f0e0d0c0b0a09080706050403020118010000000000000000000008000000"
         );
         assert_eq!(
-            hex(&bytes[160..224]),
+            hex::encode(&bytes[160..224]),
             concat!(
                 "7700000000000000000000000000000001000000000000000100000000000000",
                 "40222018240a06000900000000000000a0000000000000000000000000000000"
@@ -234,11 +234,11 @@ mod tests {
         };
         let bytes = refused(&request, &replier, 4100).to_vec();
         assert_eq!(
-            hex(&bytes[32..64]),
+            hex::encode(&bytes[32..64]),
             "100f0e0d0c0b0a09080706050403020100010000000000000000000008000000"
         );
         assert_eq!(
-            hex(&bytes[160..224]),
+            hex::encode(&bytes[160..224]),
             concat!(
                 "7700000000000000000000000000000000000000000000000100000000000000",
                 "00000000000000000a00000000000000a1000000000000000410000000000000"

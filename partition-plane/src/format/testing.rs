@@ -17,10 +17,6 @@ pub(crate) const PARTITION: PartitionKey = PartitionKey {
     partition: 3,
 };
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The encoded messages F0 to F3 of section 23.2.
 pub(crate) static FRAMES: std::sync::LazyLock<[Vec<u8>; 4]> = std::sync::LazyLock::new(|| {
     let id = 0x0123_4567_89ab_cdef_0011_2233_4455_6677;

@@ -2,15 +2,15 @@
 
 use std::ops::ControlFlow;
 
-use biplane_journal::{Disk, DiskOp, DiskPath, DiskRequest, DiskView, MemoryDisk, QueueId};
+use biplane_journal::{DiskOp, DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::offline::{Contents, StoppedNode};
-use biplane_partition_plane::recovery::NodeIdentity;
 use biplane_partition_plane::{
     ConsumerKey, Damage, DurabilityPolicy, Input, Limits, Loss, LossCause, TopicOptions,
 };
-use biplane_wire::{FrameBuffer, ReplicaId, xxh3};
+use biplane_wire::{FrameBuffer, xxh3};
 
-use crate::held::{KEY, file, plane, text};
+use crate::held::{KEY, text};
+use crate::support::steps::{execute, file, identity, plane};
 use crate::support::world::World;
 use crate::support::*;
 
@@ -51,12 +51,6 @@ pub(crate) enum End {
 }
 
 pub(crate) const ENDS: [End; 3] = [End::Kill, End::PowerCut, End::Stop];
-
-pub(crate) fn execute(disk: &mut MemoryDisk, op: DiskOp) {
-    let (queue, token) = (QueueId(1), 1);
-    disk.submit(DiskRequest { queue, token, op });
-    disk.poll().unwrap().result.unwrap();
-}
 
 pub(crate) fn harm(disk: &mut MemoryDisk, name: &str, harm: Harm) {
     let path = file(name);
@@ -244,18 +238,10 @@ impl Image {
     }
 }
 
-pub(crate) fn identity(world: &World) -> NodeIdentity {
-    NodeIdentity {
-        cluster: CLUSTER,
-        replica: ReplicaId(0),
-        replica_count: world.nodes.len() as u8,
-    }
-}
-
 /// What `verify` says is missing on the ended first node.
 pub(crate) fn missing(world: &World) -> Vec<Damage> {
     let node = &world.nodes[0];
-    let stopped = StoppedNode::open(identity(world), &node.disk);
+    let stopped = StoppedNode::open(identity(world, 0), &node.disk);
     let mut damage = stopped
         .verify(&world.spec.log(), node.options.stopped_cleanly, &mut |_| {})
         .unwrap();
@@ -266,7 +252,7 @@ pub(crate) fn missing(world: &World) -> Vec<Damage> {
 /// Whether `restore` reads the data of [`purged`] from that node.
 pub(crate) fn restores_all(world: &World) -> bool {
     let mut count = 0;
-    let contents = StoppedNode::open(identity(world), &world.nodes[0].disk).read(
+    let contents = StoppedNode::open(identity(world, 0), &world.nodes[0].disk).read(
         &world.spec.log(),
         &mut |_, _| {
             count += 1;

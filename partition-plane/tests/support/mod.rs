@@ -7,7 +7,9 @@
 pub mod cost;
 pub mod host;
 mod node;
+pub mod nothing;
 pub mod space;
+pub mod steps;
 pub mod world;
 
 use biplane_journal::MemoryDisk;

@@ -113,24 +113,13 @@ impl Session {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
+#[path = "../../tests/support/dump.rs"]
+mod dump;
 
-    /// Bytes of a dump in which `[00×n]` stands for n zero bytes.
-    fn golden(dump: &str) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for word in dump.split_whitespace() {
-            if let Some(run) = word.strip_prefix("[00×") {
-                let count: usize = run.trim_end_matches(']').parse().expect("a number");
-                bytes.resize(bytes.len() + count, 0);
-                continue;
-            }
-            for at in (0..word.len()).step_by(2) {
-                bytes.push(u8::from_str_radix(&word[at..at + 2], 16).expect("hex"));
-            }
-        }
-        bytes
-    }
+#[cfg(test)]
+mod tests {
+    use super::dump::golden;
+    use super::*;
 
     #[test]
     fn request_is_the_frame_of_the_specification() {

@@ -5,6 +5,8 @@
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
+mod dump;
+
 use std::collections::BTreeMap;
 
 use biplane_repair::{
@@ -17,29 +19,12 @@ use biplane_wire::{
     ReplicaId, RequestPreparesHeader, View, decode_replica, prepare,
 };
 
+pub(crate) use self::dump::golden;
+
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x1122_3344_5566_7788_9900_aabb_ccdd_eeff);
 pub(crate) const NONCE: u128 = 0xf0e0_d0c0_b0a0_9080_7060_5040_3020_1000;
 pub(crate) const SERVER: ReplicaId = ReplicaId(0);
 pub(crate) const BACKUP: ReplicaId = ReplicaId(2);
-
-/// Bytes of a dump in which `[00×n]` stands for n zero bytes.
-pub(crate) fn golden(dump: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut rest = dump.trim_start();
-    while let Some(first) = rest.chars().next() {
-        if first == '[' {
-            let (run, after) = rest.split_once(']').expect("a run is closed");
-            let (_, count) = run.split_once('×').expect("a run has a count");
-            bytes.resize(bytes.len() + count.parse::<usize>().expect("a number"), 0);
-            rest = after.trim_start();
-        } else {
-            let (byte, after) = rest.split_at(2);
-            bytes.push(u8::from_str_radix(byte, 16).expect("hex"));
-            rest = after.trim_start();
-        }
-    }
-    bytes
-}
 
 pub(crate) fn golden_message(dump: &str) -> Message {
     Message::from_bytes(&golden(dump)).expect("a frame")

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{command, http, log_in, one_leader_among, wait_reason, with_shim};
 use crate::backup::site::{STREAM, Site, assert_says};
+use crate::support::bodies::topic_json;
 
 /// No backup misses its primary before a test's deadline, so only handovers move groups.
 const NO_TIMEOUT: (&str, &str) = ("IGGY_CLUSTER_HEARTBEAT_TIMEOUT", "2h");
@@ -40,10 +41,7 @@ fn nodes_that_start_one_by_one_end_with_one_leader_and_keep_it() {
     site.send_to_all(1, 10);
     for order in [[2, 1, 0], [1, 0, 2], [0, 2, 1]] {
         // A topic of each round starts in another view than the earlier ones.
-        let topic = json!({
-            "name": format!("round-{}", order[0]), "partitions_count": 4,
-            "compression_algorithm": "none", "message_expiry": 0, "max_topic_size": 0,
-        });
+        let topic = topic_json(&format!("round-{}", order[0]), 4, json!(null));
         site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
         site.cluster.kill(&[0, 1, 2]);
         for node in order {

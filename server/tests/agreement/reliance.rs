@@ -5,16 +5,14 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{command, http, log_in, one_leader_among, wait_warning};
+use super::{command, http, log_in, one_leader_among};
 use crate::backup::site::{STREAM, Site, assert_says};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::{PASSWORD, USER};
+use crate::support::{PASSWORD, USER, ensure};
 
 fn topic(name: &str, partitions: u32, primaries: &str) -> Value {
-    json!({
-        "name": name, "partitions_count": partitions, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0, "options": { "primaries": primaries },
-    })
+    topic_json(name, partitions, json!({ "primaries": primaries }))
 }
 
 /// Waits until these nodes are ready, and each leads so many partitions.
@@ -24,7 +22,7 @@ fn wait_shares(site: &mut Site, shares: &[(usize, u64)]) {
             let report = cluster.report(*node)?;
             let it = &report["partitions"];
             let holds = it["led"] == *share && it["led_elsewhere"] == 0 && report["ready"] == true;
-            holds.then_some(()).ok_or(format!("node {node}: {it}"))
+            ensure(holds, format!("node {node}: {it}"))
         })
     });
 }
@@ -87,7 +85,10 @@ fn behind_a_front_address_a_spread_topic_gathers_with_a_warning() {
         topic("t", 3, "spread"),
     );
     (0..3).for_each(|partition| site.send(("t", partition), 1, 10));
-    assert_says(&wait_warning(&mut site, 0, "spread_behind_front"), "spread");
+    assert_says(
+        &site.cluster.wait_warning(0, "spread_behind_front"),
+        "spread",
+    );
     one_leader_among(&mut site, &[0, 1, 2]);
     assert_views_rest(&site);
     one_leader_among(&mut site, &[0, 1, 2]);
@@ -131,7 +132,7 @@ fn with_one_link_down_spread_partitions_keep_their_primaries() {
     site.cluster.sever_links(|low, high| (low, high) == (1, 2));
     site.cluster.wait("node 0 to lead all", |cluster| {
         let led = &cluster.report(0)?["partitions"]["led"];
-        (*led == 9).then_some(()).ok_or(led.to_string())
+        ensure(*led == 9, led.to_string())
     });
     assert_views_rest(&site);
     send(&mut site);
@@ -168,9 +169,10 @@ fn many_idle_partitions_send_few_heartbeats_and_still_replace_a_frozen_primary()
             if before[0] == 0 || now[0] > before[0] + 1_000 {
                 before = now;
             }
-            (now[1] >= before[1] + 14)
-                .then_some(())
-                .ok_or(format!("{before:?}, then {now:?}"))
+            ensure(
+                now[1] >= before[1] + 14,
+                format!("{before:?}, then {now:?}"),
+            )
         });
     assert_eq!(one_leader_among(&mut site, &[0, 1, 2]), leader);
     site.cluster.signal(leader, Signal::STOP);

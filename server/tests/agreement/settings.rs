@@ -4,11 +4,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{command, http, log_in, one_leader_among, wait_reason, wait_warning};
+use super::{command, http, log_in, one_leader_among, wait_reason};
 use crate::backup::site::{Site, TOPICS, assert_says, succeeds};
 use crate::operations::first_boot::WAITS_FOR_ALL;
 use crate::support::dev_cluster::text;
-use crate::support::{PASSWORD, USER};
+use crate::support::{PASSWORD, USER, ensure};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
@@ -89,7 +89,10 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
     fs::remove_file(site.cluster.data(2).join("metadata/root.user")).unwrap();
     site.cluster.start(2);
     site.cluster.wait_all_ready();
-    assert_says(&wait_warning(&mut site, 0, "settings_differ"), "root user");
+    assert_says(
+        &site.cluster.wait_warning(0, "settings_differ"),
+        "root user",
+    );
     let status = site.cluster.status(0);
     assert_says(&text(&status), "change root's password once");
     site.send_to_all(1, 10);
@@ -99,9 +102,7 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
     assert_eq!(log_in(&mut site, 2, USER, "stray"), None);
     site.cluster.wait("the warning to end", |cluster| {
         let warnings = &cluster.report(0)?["warnings"];
-        (*warnings == json!([]))
-            .then_some(())
-            .ok_or(warnings.to_string())
+        ensure(*warnings == json!([]), warnings.to_string())
     });
 
     site.cluster.stop(&[1]);
@@ -109,7 +110,7 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
         .set(1, "IGGY_MESSAGE_BUS_MAX_MESSAGE_SIZE", "32 MiB");
     site.cluster.start(1);
     assert_says(
-        &wait_warning(&mut site, 0, "settings_differ"),
+        &site.cluster.wait_warning(0, "settings_differ"),
         "message_bus.max_message_size",
     );
     site.cluster.wait_status(0);
@@ -122,7 +123,7 @@ fn nodes_warn_of_different_default_durabilities_and_the_primary_decides() {
     site.cluster
         .set(2, "IGGY_PARTITION_DEFAULT_DURABILITY", "replicated");
     site.start();
-    let warning = wait_warning(&mut site, 0, "settings_differ");
+    let warning = site.cluster.wait_warning(0, "settings_differ");
     assert_says(&warning, "partition.default_durability");
     site.call("POST", "/streams", json!({ "name": "s" }));
     for (primary, expected) in [(2, "replicated"), (1, "persisted")] {
@@ -145,7 +146,7 @@ fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
     site.cluster.start(2);
     let reason = wait_reason(&mut site, 2, "settings_differ");
     assert_says(reason["message"].as_str().unwrap(), "number of nodes");
-    wait_warning(&mut site, 0, "settings_differ");
+    site.cluster.wait_warning(0, "settings_differ");
     let status = site.cluster.status(0);
     assert_eq!(status.status.code(), Some(2));
     assert_says(&text(&status), "stop no other node");

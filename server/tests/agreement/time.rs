@@ -7,8 +7,9 @@ use biplane_wire::request::ConsumerGroupRequest;
 use biplane_wire::{ClientCode, Codec as _, Identifier, Operation};
 use serde_json::{Value, json};
 
-use super::{http, one_leader_among, wait_warning, with_shim};
+use super::{http, one_leader_among, with_shim};
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says};
+use crate::support::ensure;
 
 const HOUR: i64 = 3_600;
 const EAGER: [(&str, &str); 3] = [
@@ -52,8 +53,8 @@ fn one_clock_that_is_ahead_deletes_no_message() {
     thread::sleep(Duration::from_secs(2));
     site.cluster.start_each(&[0, 2]);
     site.cluster.wait_all_ready();
-    assert_says(&wait_warning(&mut site, 0, "clock_skew"), "replica 1");
-    assert_says(&wait_warning(&mut site, 1, "clock_skew"), "this node");
+    assert_says(&site.cluster.wait_warning(0, "clock_skew"), "replica 1");
+    assert_says(&site.cluster.wait_warning(1, "clock_skew"), "this node");
     assert_eq!(first_offset(&mut site, 1), 0);
 }
 
@@ -94,16 +95,17 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
     shim.set_clock_ahead(24 * HOUR);
     site.cluster.raw(0);
     shim.set_clock_ahead(0);
-    assert_says(&wait_warning(&mut site, 0, "log_ahead"), "UTC");
+    assert_says(&site.cluster.wait_warning(0, "log_ahead"), "UTC");
 
     let made = json!({ "name": "brief", "expiry": 2_000_000 });
     let token = site.call("POST", "/personal-access-tokens", made).json()["token"].clone();
     site.cluster.wait("the token to expire and go", |cluster| {
         let status = cluster.get(0, "/streams", token.as_str())?.status;
         let listed = cluster.get_as_root(0, "/personal-access-tokens")?.json();
-        (status == 401 && listed == json!([]))
-            .then_some(())
-            .ok_or(format!("{status} {listed}"))
+        ensure(
+            status == 401 && listed == json!([]),
+            format!("{status} {listed}"),
+        )
     });
 
     // A member that has read and stores nothing loses a partition by the timeout alone.
@@ -116,8 +118,9 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
         group,
     }
     .encode();
-    first.next_request();
-    first.write(Operation::JoinConsumerGroup, &join).unwrap();
+    first
+        .write_next(Operation::JoinConsumerGroup, &join)
+        .unwrap();
     (0..3).for_each(|partition| site.send((TOPICS[0], partition), 1, 10));
     for partition in 0..3 {
         let poll = biplane_wire::request::PollMessages {
@@ -140,8 +143,9 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
             .unwrap();
     }
     let mut second = site.cluster.raw(0);
-    second.next_request();
-    second.write(Operation::JoinConsumerGroup, &join).unwrap();
+    second
+        .write_next(Operation::JoinConsumerGroup, &join)
+        .unwrap();
     site.cluster.wait("the rebalance", |cluster| {
         let _ = first.ping().and(second.ping());
         let members = cluster.get_as_root(0, "/status/members")?.json();
@@ -149,7 +153,7 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
         let is_shared = members
             .as_array()
             .is_some_and(|it| it.len() == 2 && it.iter().all(owns));
-        is_shared.then_some(()).ok_or(members.to_string())
+        ensure(is_shared, members.to_string())
     });
 
     shim.set_clock_ahead(24 * HOUR);
@@ -162,7 +166,7 @@ fn lifetimes_end_on_time_while_the_log_is_ahead() {
         crate::support::deployment::LIMIT,
         || {
             let first = first_offset(&mut site, 0);
-            first.is_null().then_some(()).ok_or(first.to_string())
+            ensure(first.is_null(), first.to_string())
         },
     );
 }
@@ -210,7 +214,7 @@ fn a_single_node_keeps_the_messages_that_it_stamped_before_its_clock_was_correct
     let limit = crate::support::deployment::LIMIT;
     crate::support::wait_until("the other topic's message to expire", limit, || {
         let left = site.get(0, &target)["messages"].clone();
-        (left == json!([])).then_some(()).ok_or(left.to_string())
+        ensure(left == json!([]), left.to_string())
     });
     assert_eq!(first_offset(&mut site, 0), 0);
 }

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use super::{done, http, ready};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::sdk::{connect, create_topic, named};
-use crate::support::{PASSWORD, USER, server};
+use crate::support::sdk::{connect, create_stream_with, named};
+use crate::support::{PASSWORD, USER, ensure, server};
 
 const PARTITIONS: u32 = 6;
 /// No member times out while a test runs: only its node's return can end it.
@@ -25,8 +25,7 @@ type Seen = Arc<Mutex<BTreeSet<String>>>;
 
 async fn with_topic(cluster: &Deployment) -> IggyClient {
     let client = connect(cluster.address(0)).await.unwrap();
-    client.create_stream("s").await.unwrap();
-    create_topic(&client, "s", "t", PARTITIONS).await.unwrap();
+    create_stream_with(&client, "s", "t", PARTITIONS).await;
     client
         .create_consumer_group(&named("s"), &named("t"), "g")
         .await
@@ -174,9 +173,7 @@ fn wait_for_shares(cluster: &mut Deployment, expected: &[usize]) {
                 .json();
             let members = group["members"].as_array().into_iter().flatten();
             let shares: Vec<&Value> = members.map(|it| &it["partitions_count"]).collect();
-            (json!(shares) == json!(expected))
-                .then_some(())
-                .ok_or(group.to_string())
+            ensure(json!(shares) == json!(expected), group.to_string())
         });
     }
 }

@@ -4,12 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use biplane_wire::Operation;
-use iggy::prelude::StreamClient as _;
 
 use super::ready;
 use crate::support::deployment::Setup;
 use crate::support::raw_client::send_body;
-use crate::support::sdk::{connect, create_topic};
+use crate::support::sdk::{connect, create_stream_with};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: scripts/test-thorough"]
@@ -23,8 +22,7 @@ async fn links_that_reset_and_return_depose_nobody() {
         &[],
     );
     let client = connect(cluster.address(0)).await.unwrap();
-    client.create_stream("s").await.unwrap();
-    create_topic(&client, "s", "t", 1).await.unwrap();
+    create_stream_with(&client, "s", "t", 1).await;
     for _ in 0..2 {
         cluster.reset_links(&[0]);
         // Longer than a closed link takes to count as lost.

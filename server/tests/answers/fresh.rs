@@ -7,7 +7,9 @@ use iggy::prelude::*;
 use serde_json::{Value, json};
 
 use super::{done, rare_heartbeats, ready};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::ensure;
 use crate::support::raw_client::{RawError, send_body};
 use crate::support::sdk::{connect, create_topic, named};
 
@@ -101,10 +103,7 @@ fn a_caller_at_a_backup_sees_its_own_writes() {
         let read = |line: &str, body| done(&cluster, reader, &root, line, body);
         write("POST /streams", json!({ "name": format!("s{round}") }));
         read(&format!("GET /streams/s{round}"), Value::Null);
-        let topic = json!({
-            "name": "t", "partitions_count": 1, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0,
-        });
+        let topic = topic_json("t", 1, json!(null));
         write(&format!("POST /streams/s{round}/topics"), topic);
         let id = "10000000000000000000000000000001";
         let messages = json!({
@@ -203,9 +202,7 @@ async fn other_messages_under_a_used_request_number_are_refused() {
     assert_eq!(poll(&client, PollingStrategy::first()).await, [0]);
     cluster.wait("the warning", |it| {
         let log = it.log(0);
-        log.contains("used for other content")
-            .then_some(())
-            .ok_or(log)
+        ensure(log.contains("used for other content"), log)
     });
 }
 

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::{done, http, rare_heartbeats, ready};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::wait_until;
 use crate::support::web::WebAnswer;
+use crate::support::{ensure, wait_until};
 
 const TOPIC: &str = "/streams/shop/topics/orders";
 
@@ -66,7 +66,7 @@ impl Shop {
         let (node, line) = (self.cluster.running()[0], format!("POST {TOPIC}/messages"));
         wait_until("a send", LIMIT, || {
             let answer = http(&self.cluster, node, &self.token, &line, body.clone());
-            (answer.status == 201).then_some(()).ok_or(answer.text())
+            ensure(answer.status == 201, answer.text())
         });
     }
 
@@ -90,9 +90,7 @@ impl Shop {
     fn wait_for_workers(&self, node: usize, count: u64) {
         wait_until("waiting workers", LIMIT, || {
             let list = self.ask(node, "GET", "leases").json();
-            (list["waiting"] == count)
-                .then_some(())
-                .ok_or(list.to_string())
+            ensure(list["waiting"] == count, list.to_string())
         });
     }
 
@@ -119,7 +117,7 @@ impl Shop {
     fn wait_for_no_lag(&self) {
         wait_until("a lag of 0", LIMIT, || {
             let group = self.describe();
-            (group["lag"] == 0).then_some(()).ok_or(group.to_string())
+            ensure(group["lag"] == 0, group.to_string())
         });
     }
 

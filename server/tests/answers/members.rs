@@ -7,6 +7,7 @@ use biplane_wire::{Codec as _, Identifier, Operation};
 use serde_json::json;
 
 use crate::backup::site::{STREAM, Site, TOPICS};
+use crate::support::ensure;
 use crate::support::raw_client::RawClient;
 
 #[test]
@@ -28,9 +29,8 @@ fn a_member_that_logs_in_again_at_a_backup_stays_until_that_node_is_gone() {
     let primary = site.cluster.primary();
     let backup = (primary + 1) % 3;
     let mut first = site.cluster.raw(primary);
-    first.next_request();
     first
-        .write(Operation::JoinConsumerGroup, &join.encode())
+        .write_next(Operation::JoinConsumerGroup, &join.encode())
         .unwrap();
     let mut second = RawClient::resume(site.cluster.address(backup), first.request_id()).unwrap();
     drop(first);
@@ -44,8 +44,6 @@ fn a_member_that_logs_in_again_at_a_backup_stays_until_that_node_is_gone() {
     site.cluster.kill(&[backup]);
     site.cluster.wait("the end of the membership", |cluster| {
         let members = cluster.get_as_root(primary, "/status/members")?.json();
-        (members == json!([]))
-            .then_some(())
-            .ok_or(members.to_string())
+        ensure(members == json!([]), members.to_string())
     });
 }

@@ -7,7 +7,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{done, ready};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::ensure;
 use crate::support::sdk::{connect, named};
 
 pub(super) const PARTITIONS: u32 = 6;
@@ -29,10 +31,7 @@ pub(super) fn with_group(
         ..Setup::new(nodes)
     };
     let (mut cluster, token) = ready(setup, &variables);
-    let topic = json!({
-        "name": "t", "partitions_count": partitions, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0, "options": options,
-    });
+    let topic = topic_json("t", partitions, options);
     for (line, body) in [
         ("POST /streams", json!({ "name": "s" })),
         ("POST /streams/s/topics", topic),
@@ -58,7 +57,7 @@ pub(super) fn fill(cluster: &mut Deployment) {
         cluster.wait("a send", |cluster| {
             let line = "POST /streams/s/topics/t/messages";
             let answer = super::http(cluster, 0, &token, line, body.clone());
-            (answer.status == 201).then_some(()).ok_or(answer.text())
+            ensure(answer.status == 201, answer.text())
         });
     }
 }
@@ -259,9 +258,7 @@ async fn a_member_ends_with_its_node() {
         // Longer than any election, and far shorter than the member's timeout.
         crate::support::wait_until("the logout", LIMIT / 2, || {
             let members = cluster.get_as_root((primary + 1) % 3, "/status/members")?;
-            (members.json() == json!([]))
-                .then_some(())
-                .ok_or(members.text())
+            ensure(members.json() == json!([]), members.text())
         });
     }
 }

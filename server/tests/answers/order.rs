@@ -4,22 +4,22 @@
 use std::process::Command;
 use std::thread;
 
-use biplane_wire::request::{
-    ConsumerGroupRequest, CreateStream, PollMessages, StoreConsumerOffset,
-};
+use biplane_wire::request::{ConsumerGroupRequest, PollMessages};
 use biplane_wire::response::{PolledMessages, SendConfirmations};
 use biplane_wire::{
-    AckLevel, ClientCode, Codec as _, Consumer, ConsumerKind, Identifier, Name, Operation,
-    OptionalPartition, Options, PollingKind, PollingStrategy, ReplyHeader,
+    ClientCode, Codec as _, Consumer, ConsumerKind, Operation, OptionalPartition, PollingKind,
+    PollingStrategy, ReplyHeader,
 };
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::pipeline::{NOT_ACCEPTED, NOT_COMMITTED, Pipeline};
 use super::{done, ready};
+use crate::backup::site::succeeds;
+use crate::support::bodies::{named, store_body, stream_body, topic_json};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::{PASSWORD, USER};
+use crate::support::server::as_root;
 
 /// The message ids of one client.
 const IDS: u128 = 1_000_000;
@@ -28,10 +28,6 @@ const IDS: u128 = 1_000_000;
 struct Site {
     cluster: Deployment,
     primary: usize,
-}
-
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).unwrap()
 }
 
 impl Site {
@@ -43,8 +39,7 @@ impl Site {
         };
         let (mut cluster, token) = ready(setup, &[("IGGY_HEARTBEAT_INTERVAL", "1h")]);
         let primary = cluster.primary();
-        let topic = json!({"name": "t", "partitions_count": 1, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0});
+        let topic = topic_json("t", 1, json!(null));
         for (line, body) in [
             ("POST /streams", json!({"name": "s"})),
             ("POST /streams/s/topics", topic),
@@ -80,15 +75,9 @@ impl Site {
     }
 
     fn run(&self, words: &[&str]) {
-        let address = self.cluster.ports(self.primary).http.address.to_string();
-        let output = Command::new(self.cluster.binary(self.primary))
-            .args(words)
-            .args(["--address", &address])
-            .envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)])
-            .env_remove("BIPLANE_TOKEN")
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
+        let program = Command::new(self.cluster.binary(self.primary));
+        let address = self.cluster.ports(self.primary).http.address;
+        succeeds(&mut as_root(program, address, words));
     }
 
     /// The request numbers of a client's messages, as they are stored.
@@ -112,18 +101,8 @@ fn sends_wait_in_their_order_while_the_backups_pause() {
         client.assert_only_a_ping_is_answered();
     }
     // It passes the waiting sends, whose numbers then lie behind the partition's window.
-    let store = StoreConsumerOffset {
-        consumer: Consumer {
-            kind: ConsumerKind::Consumer,
-            id: Identifier::Numeric(1),
-        },
-        stream: named("s"),
-        topic: named("t"),
-        partition: OptionalPartition(Some(0)),
-        offset: 0,
-        ack: AckLevel::Quorum,
-    };
-    clients[3].post(151, Operation::StoreConsumerOffset, &store.encode());
+    let store = store_body("s", "t", 0, 0);
+    clients[3].post(151, Operation::StoreConsumerOffset, &store);
     clients[3].assert_only_a_ping_is_answered();
     site.signal_backups(Signal::CONT);
     assert_eq!(clients[3].answer(), (151, 0));
@@ -249,11 +228,7 @@ fn newer_sends_stay_behind_a_refused_one() {
 fn an_overtaken_creation_is_executed_on_every_node() {
     const ALREADY_APPLIED: u32 = 59;
     let create = |client: &mut Pipeline, number, name| {
-        let request = CreateStream {
-            name: Name::new(name).unwrap(),
-            options: Options::EMPTY,
-        };
-        client.post(number, Operation::CreateStream, &request.encode());
+        client.post(number, Operation::CreateStream, &stream_body(name));
     };
     let mut site = Site::start(3);
     let mut client = site.pipeline(0);

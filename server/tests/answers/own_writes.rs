@@ -4,8 +4,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{done, http, rare_heartbeats, ready};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const TOPIC: &str = "/streams/s/topics/t";
 
@@ -19,10 +20,7 @@ impl Site {
     fn new(setup: Setup) -> Self {
         let (cluster, token) = ready(setup, &[]);
         done(&cluster, 0, &token, "POST /streams", json!({ "name": "s" }));
-        let topic = json!({
-            "name": "t", "partitions_count": 1, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0,
-        });
+        let topic = topic_json("t", 1, json!(null));
         done(&cluster, 0, &token, "POST /streams/s/topics", topic);
         let mut site = Self { cluster, token };
         site.send(0, 1);
@@ -31,9 +29,7 @@ impl Site {
             site.cluster.renew_token(node);
             site.cluster.wait("the first message", |cluster| {
                 let polled = cluster.get_as_root(node, &format!("{TOPIC}/messages"))?;
-                (polled.json()["count"] == 1)
-                    .then_some(())
-                    .ok_or(polled.text())
+                ensure(polled.json()["count"] == 1, polled.text())
             });
         }
         site
@@ -68,7 +64,7 @@ impl Site {
         wait_until("the auto-commit", LIMIT, || {
             let answer = http(&self.cluster, node, &self.token, &line, Value::Null);
             let is_stored = answer.status == 200 && answer.json()["stored_offset"] == offset;
-            is_stored.then_some(()).ok_or(answer.text())
+            ensure(is_stored, answer.text())
         });
     }
 

@@ -1,13 +1,11 @@
 //! A 0.11 client with a fixed id logs in again, and repeats a request or counts from 1.
 
-use biplane_wire::request::{CreateStream, StoreConsumerOffset, StreamRequest};
-use biplane_wire::{
-    AckLevel, Codec as _, Consumer, ConsumerKind, Identifier, Name, Operation, OptionalPartition,
-    Options,
-};
+use biplane_wire::request::StreamRequest;
+use biplane_wire::{Codec as _, Operation};
 use serde_json::json;
 
 use super::{done, ready};
+use crate::support::bodies::{named, store_body, stream_body, topic_json};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 
@@ -26,16 +24,11 @@ struct Site {
     login: Option<RawClient>,
 }
 
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).unwrap()
-}
-
 impl Site {
     fn start(variables: &[(&str, &str)]) -> Self {
         let (cluster, token) = ready(Setup::new(3), variables);
         done(&cluster, 0, &token, "POST /streams", json!({"name": "s"}));
-        let topic = json!({"name": "t", "partitions_count": 1, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0, "options": {"durability": "persisted"}});
+        let topic = topic_json("t", 1, json!({"durability": "persisted"}));
         done(&cluster, 0, &token, "POST /streams/s/topics", topic);
         Self {
             cluster,
@@ -76,21 +69,8 @@ impl Site {
     }
 
     fn store(&mut self, number: u64, offset: u64) {
-        let request = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(1),
-            },
-            stream: named("s"),
-            topic: named("t"),
-            partition: OptionalPartition(Some(0)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        assert_eq!(
-            self.write(number, Operation::StoreConsumerOffset, &request.encode()),
-            0
-        );
+        let body = store_body("s", "t", 0, offset);
+        assert_eq!(self.write(number, Operation::StoreConsumerOffset, &body), 0);
         let stored = self.raw().consumer_offset("s", "t", 0).unwrap();
         assert_eq!(stored, Some(offset));
     }
@@ -180,29 +160,22 @@ fn a_replica_confirms_nothing_that_came_by_state_transfer() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_metadata_request_does_not_get_the_reply_of_another() {
     let mut site = Site::start(&[]);
-    let creation = |name| {
-        let name = Name::new(name).unwrap();
-        CreateStream {
-            name,
-            options: Options::EMPTY,
-        }
-        .encode()
-    };
+
     let stream = StreamRequest {
         stream: named("first"),
     }
     .encode();
     assert_eq!(
-        site.write(1, Operation::CreateStream, &creation("first")),
+        site.write(1, Operation::CreateStream, &stream_body("first")),
         0
     );
     site.fail_over();
     assert_eq!(
-        site.write(1, Operation::CreateStream, &creation("other")),
+        site.write(1, Operation::CreateStream, &stream_body("other")),
         REFUSED
     );
     assert_eq!(
-        site.write(1, Operation::CreateStream, &creation("first")),
+        site.write(1, Operation::CreateStream, &stream_body("first")),
         0
     );
     assert_eq!(site.write(2, Operation::PurgeStream, &stream), 0);

@@ -10,6 +10,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::{Value, json};
 
 use super::{done, ready};
+use crate::support::bodies::topic_json;
 use crate::support::deployment;
 use crate::support::deployment::{Deployment, RootHash, Setup};
 use crate::support::raw_client::{RawClient, send_body};
@@ -161,9 +162,7 @@ fn persisted_messages_outlive_kills_with_another_number_of_shards() {
     let (mut cluster, token) = ready(Setup::new(3), &[(ALLOCATION, "2"), (PIN, "false")]);
     done(&cluster, 0, &token, "POST /streams", json!({"name": "s"}));
     for name in ["t", "dormant"] {
-        let topic = json!({"name": name, "partitions_count": PARTITIONS,
-            "compression_algorithm": "none", "message_expiry": 0, "max_topic_size": 0,
-            "options": {"durability": "persisted"}});
+        let topic = topic_json(name, PARTITIONS, json!({"durability": "persisted"}));
         done(&cluster, 0, &token, "POST /streams/s/topics", topic);
     }
     for (round, counts) in (0..).zip([["1", "2", "1"], ["2", "1", "2"]]) {

@@ -4,6 +4,7 @@ use iggy::prelude::*;
 use serde_json::{Value, json};
 
 use super::moves::{Member, PARTITIONS, fill, with_group};
+use crate::support::ensure;
 use crate::support::sdk::named;
 
 /// The partitions that a second member takes from the first.
@@ -41,9 +42,7 @@ async fn store_across_moves(nodes: usize, options: Value) {
         let members = cluster.get_as_root(0, "/status/members")?.json();
         let has_half =
             |place: usize| members[place]["partitions"].as_array().map(Vec::len) == Some(3);
-        (has_half(0) && has_half(1))
-            .then_some(())
-            .ok_or(members.to_string())
+        ensure(has_half(0) && has_half(1), members.to_string())
     });
     for partition in MOVING {
         assert_eq!(visitor.wait_for_next(partition).await, 1);

@@ -95,8 +95,7 @@ fn from_level_3_on_a_topic_can_have_fixed_partitions() {
         name: Name::new("other").unwrap(),
         options: Options::parse(options.bytes()).unwrap(),
     };
-    raw.next_request();
-    let refusal = raw.write(Operation::CreateTopic, &creation.encode());
+    let refusal = raw.write_next(Operation::CreateTopic, &creation.encode());
     assert!(
         matches!(refusal, Err(RawError::Status(4041))),
         "{refusal:?}"

@@ -23,10 +23,7 @@ fn log_in(cluster: &Deployment, node: usize, name: &str, password: &str) -> WebA
 
 fn token(answer: &WebAnswer) -> String {
     assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()["access_token"]["token"]
-        .as_str()
-        .expect("a token")
-        .to_owned()
+    answer.token().expect("a token")
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use super::site::{Site, TOPICS, assert_says, ends_with, messages, program, succeeds};
-use crate::commands::reach::forward;
 use crate::support::background::Background;
+use crate::support::relay::forward;
 use crate::support::shim::Shim;
 use crate::support::{PASSWORD, USER};
 
@@ -143,9 +143,7 @@ fn a_feed_copies_from_full_disks_and_warns() {
 fn a_feed_copies_from_a_stalled_disk_and_warns() {
     let shim = Shim::new();
     let mut site = Site::new(1);
-    for (variable, value) in shim.variables() {
-        site.cluster.set(0, variable, &value);
-    }
+    site.cluster.preload(0, &shim.variables());
     site.start();
     site.create_topics();
     site.send(REPLICATED, 1, 10);

@@ -4,13 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use base64ct::{Base64, Encoding as _};
-use biplane_wire::{
-    BatchBuilder, Batches, Codec as _, Identifier, Operation, Partitioning, SendMetadata, Verify,
-};
+use biplane_wire::{BatchBuilder, Batches, Operation, Verify};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_json::{Value, json};
 
 use super::site::{STREAM, Site, TOPICS, assert_says, files, program, succeeds};
+use crate::support::bodies::batch_body;
 use crate::support::raw_client::RawError;
 
 /// The key of the vector in chapter 10 section 2.1.
@@ -51,19 +50,11 @@ fn mixed_batch() -> Vec<Fields> {
 }
 
 fn send_body(topic: &str, messages: &[Fields]) -> Vec<u8> {
-    let metadata = SendMetadata {
-        stream: Identifier::named(STREAM).unwrap(),
-        topic: Identifier::named(topic).unwrap(),
-        partitioning: Partitioning::PartitionId(0),
-        messages_count: messages.len() as u32,
-    }
-    .encode();
     let mut batch = BatchBuilder::new();
     for (id, (payload, headers)) in (1..).zip(messages) {
         batch.push(id, 1, payload, headers).unwrap();
     }
-    let length = (metadata.len() as u32).to_le_bytes();
-    [&length[..], &metadata, &batch.finish().unwrap()].concat()
+    batch_body(STREAM, topic, 0, messages.len(), batch)
 }
 
 fn send(site: &mut Site, topic: &str, messages: &[Fields]) {
@@ -347,8 +338,7 @@ fn the_frame_limit_counts_the_growth_and_a_retry_is_stored_once() {
     for topic in TOPICS {
         send(&mut site, topic, &batch(0));
         let mut raw = site.cluster.raw(0);
-        raw.next_request();
-        let refused = raw.write(Operation::SendMessages, &send_body(topic, &batch(room + 1)));
+        let refused = raw.write_next(Operation::SendMessages, &send_body(topic, &batch(room + 1)));
         assert!(
             matches!(refused, Err(RawError::Status(4036))),
             "{refused:?}"

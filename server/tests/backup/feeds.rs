@@ -12,7 +12,7 @@ use super::mock_s3::{Fault, MockS3};
 use super::site::{Site, TOPICS, assert_says, ends_with, listed, program, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::{Credential, wait_until};
+use crate::support::wait_until;
 
 /// Returns after the first generation.
 pub(super) fn feed(mut backup: Command, flags: &[&str]) -> Background {
@@ -24,9 +24,7 @@ pub(super) fn feed(mut backup: Command, flags: &[&str]) -> Background {
 /// With a token, since a busy machine may take longer than this for the hash of a password.
 pub(super) fn impatient(site: &mut Site, place: &Path) -> Command {
     site.cluster.issue_access_token(0);
-    let Credential::Token(token) = &site.cluster.credential else {
-        panic!("a token was issued");
-    };
+    let token = site.cluster.access_token();
     let mut backup = site.backup(place);
     backup.args(["--timeout", "2s", "--token", token]);
     backup

@@ -11,16 +11,13 @@ use super::standby::{back_up, finish};
 use super::standby_alone::standby_at;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{server, wait_until};
 
 pub(super) const FINAL: &str = "It is final";
 
 pub(super) fn freeze(site: &Site, flags: &[&str]) {
-    let mut command = server::program();
     let address = site.cluster.ports(site.cluster.running()[0]).http.address;
-    command.args(["freeze", "--address", &address.to_string()]);
-    command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
-    succeeds(command.args(flags).env_remove("BIPLANE_TOKEN"));
+    succeeds(server::as_root(server::program(), address, &["freeze"]).args(flags));
 }
 
 fn list(backup: &Path) -> Vec<String> {

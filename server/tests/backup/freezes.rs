@@ -11,7 +11,7 @@ use super::site::{STREAM, Site, TOPICS, assert_says, flip, listed, messages, pro
 use crate::agreement::command;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{PASSWORD, USER, ensure, server, wait_until};
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
@@ -28,9 +28,8 @@ fn a_final_generation_keeps_its_name_when_a_member_of_a_group_leaves() {
         group,
     };
     let mut member = site.cluster.raw(0);
-    member.next_request();
     member
-        .write(Operation::JoinConsumerGroup, &join.encode())
+        .write_next(Operation::JoinConsumerGroup, &join.encode())
         .unwrap();
     freeze(&site, &[]);
     assert_says(&succeeds(&mut site.backup(&backup)), FINAL);
@@ -39,7 +38,7 @@ fn a_final_generation_keeps_its_name_when_a_member_of_a_group_leaves() {
     drop(member);
     wait_until("a group without members", LIMIT, || {
         let count = &site.get(0, &groups)[0]["members_count"];
-        (*count == 0).then_some(()).ok_or(count.to_string())
+        ensure(*count == 0, count.to_string())
     });
     let told = succeeds(&mut site.backup(&backup));
     assert_says(&told, &format!("--generation {}", names[0]));
@@ -78,10 +77,7 @@ fn a_single_node_with_damaged_batches_that_its_backup_has_is_moved_whole() {
     site.renew_token();
     site.cluster.wait("the scrub to find damage", |cluster| {
         let report = cluster.report(0)?.to_string();
-        report
-            .contains("damage_unrepaired")
-            .then_some(())
-            .ok_or(report)
+        ensure(report.contains("damage_unrepaired"), report)
     });
 
     freeze(&site, &[]);

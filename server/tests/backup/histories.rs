@@ -2,17 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::json;
 
 use super::site::{STREAM, Site, TOPICS, assert_says, ends_with, files, messages, succeeds};
 use crate::support::deployment::LIMIT;
+use crate::support::files::copy_directory;
 use crate::support::{PASSWORD, wait_until};
-
-fn copy(from: &Path, to: &Path) {
-    succeeds(Command::new("cp").arg("-a").args([from, to]));
-}
 
 /// Logins raise the metadata op beyond that of the backup, as some days would.
 fn assert_refused(site: &mut Site, backup: &Path) {
@@ -31,7 +27,7 @@ fn a_restored_cluster_does_not_erase_a_later_backup() {
     let (backup, monday) = (site.path("backup"), site.path("monday"));
     site.send_to_all(3, 10);
     succeeds(&mut site.backup(&backup));
-    copy(&backup, &monday);
+    copy_directory(&backup, &monday);
     // The second restore of one backup is another history than the first.
     let mut restored;
     let mut current = &mut site;
@@ -52,13 +48,13 @@ fn nor_does_a_node_on_an_old_copy_of_its_folder() {
     let (backup, monday) = (site.path("backup"), site.path("monday"));
     site.send_to_all(3, 10);
     site.cluster.stop_all();
-    copy(&site.cluster.data(0), &monday);
+    copy_directory(&site.cluster.data(0), &monday);
     site.start();
     site.send_to_all(2, 20);
     succeeds(&mut site.backup(&backup));
     site.cluster.stop_all();
     site.cluster.wipe(0);
-    copy(&monday, &site.cluster.data(0));
+    copy_directory(&monday, &site.cluster.data(0));
     site.start();
     assert_refused(&mut site, &backup);
     // Other messages at Tuesday's offsets.
@@ -115,7 +111,7 @@ fn another_salt_of_the_first_root_password_is_no_change() {
     succeeds(&mut site.backup(&backup));
     site.cluster.kill_all();
     let root = |site: &Site| site.cluster.data(0).join("metadata/root.user");
-    copy(&root(&other), &root(&site));
+    copy_directory(&root(&other), &root(&site));
     site.start();
     assert_says(&succeeds(&mut site.backup(&backup)), "Nothing has changed");
 
@@ -188,7 +184,7 @@ fn a_node_does_not_start_empty_above_or_below_its_restored_data() {
         let (data, aside) = (target.cluster.data(0), target.path("aside"));
         fs::rename(&data, &aside).unwrap();
         fs::create_dir(&data).unwrap();
-        copy(
+        copy_directory(
             &aside.join("."),
             &data.join(if is_above { ".." } else { "0" }),
         );

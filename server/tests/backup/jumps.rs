@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::site::{RESTORED, STREAM, Site, TOPICS, assert_says, messages, program, succeeds};
 use super::standby::{Follower, back_up, finish, limit_size, wait_for_removal};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::LIMIT;
 use crate::support::ways::{Entry, Transport};
 use crate::support::{PASSWORD, USER, server, wait_until};
@@ -186,13 +187,11 @@ fn retention_passes_the_gap_and_the_lag_stays_right() {
 
 /// `biplane topic copy` with these arguments, at the first node.
 fn copy(site: &Site, arguments: &[&str]) -> Command {
-    let mut command = server::program();
-    let address = site.cluster.ports(0).http.address.to_string();
-    command.args(["topic", "copy"]).args(arguments);
-    command.args(["--address", &address]);
-    command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
-    command.env("BIPLANE_HOME", site.path("home"));
-    command.env_remove("BIPLANE_TOKEN");
+    let address = site.cluster.ports(0).http.address;
+    let mut command = server::as_root(server::program(), address, &["topic", "copy"]);
+    command
+        .args(arguments)
+        .env("BIPLANE_HOME", site.path("home"));
     command
 }
 
@@ -201,10 +200,7 @@ fn copy(site: &Site, arguments: &[&str]) -> Command {
 fn a_copy_crosses_the_gap_of_its_source_and_takes_a_restored_target_as_empty() {
     let mut site = backed_up();
     let backup = site.path("backup");
-    let topic = json!({
-        "name": "empty", "partitions_count": 3, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0,
-    });
+    let topic = topic_json("empty", 3, json!(null));
     site.post_topic(&topic);
     succeeds(&mut site.backup(&backup));
     let mut restored = Site::restored(1, &backup);

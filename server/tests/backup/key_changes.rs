@@ -15,7 +15,7 @@ use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::{server, wait_until};
+use crate::support::{ensure, server, wait_until};
 
 const OLD: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const NEW: &str = "/wECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -77,7 +77,7 @@ fn assert_refuses(site: &mut Site, node: usize, keys: &[&str], words: &str) {
 fn wait_status(site: &mut Site, words: &str) {
     site.cluster.wait(words, |cluster| {
         let told = text(&cluster.status(0));
-        told.contains(words).then_some(()).ok_or(told)
+        ensure(told.contains(words), told)
     });
 }
 
@@ -108,7 +108,7 @@ fn assert_count(site: &mut Site, count: usize) {
     for node in site.cluster.running() {
         wait_until("all messages", LIMIT, || {
             let found = messages(&site.content(node), 0, 0).len();
-            (found == count).then_some(()).ok_or(found.to_string())
+            ensure(found == count, found.to_string())
         });
     }
 }
@@ -136,9 +136,7 @@ fn two_rolling_restarts_change_the_key_beside_a_feed_and_a_standby() {
     follower.wait_to_have(&first);
     let mut feed = Background::start(site.backup(&backup).args(["--every", "1s"]));
     wait_until("the feed's first run", LIMIT, || {
-        (listed(&mut site.backup(&backup))[0] != first)
-            .then_some(())
-            .ok_or(feed.told())
+        ensure(listed(&mut site.backup(&backup))[0] != first, feed.told())
     });
     for node in 0..3 {
         restart(site, node, &[OLD, NEW]);
@@ -232,8 +230,7 @@ fn a_key_waits_for_the_level_and_is_retired_once_retention_has_taken_its_message
         "feature level 3",
     );
     let mut raw = site.cluster.raw(0);
-    raw.next_request();
-    let sent = raw.write(
+    let sent = raw.write_next(
         Operation::SendMessages,
         &send_body(STREAM, TOPICS[0], 0, 1, b"x"),
     );
@@ -346,9 +343,7 @@ fn status_warns_of_the_old_key_and_a_standby_of_the_new_one() {
     // A node gets the settings of round 1 again, after the old key's period has ended.
     site.cluster.wait("the end of the old key", |cluster| {
         let record = fs::read_to_string(cluster.data(0).join("encryption.keys")).unwrap();
-        (record.matches("null").count() == 1)
-            .then_some(())
-            .ok_or(record)
+        ensure(record.matches("null").count() == 1, record)
     });
     restart(site, 0, &[OLD, NEW]);
     wait_healthy(site, &format!("encrypts with the key {old} again"), true);

@@ -110,9 +110,9 @@ impl Scene {
         let power = Power::new();
         let mut source = Site::new(nodes);
         for node in 0..nodes {
-            for (variable, value) in power.variables(&source.cluster.data(node)) {
-                source.cluster.set(node, variable, &value);
-            }
+            source
+                .cluster
+                .preload(node, &power.variables(&source.cluster.data(node)));
         }
         source.cluster.set_all(CLEANER_INTERVAL, "100ms");
         source.start();

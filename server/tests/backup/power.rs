@@ -4,10 +4,10 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::Command;
 
-use super::site::{files, succeeds};
+use super::site::files;
 use crate::support::TestFolder;
+use crate::support::files::compile_library;
 
 pub(crate) struct Power {
     state: TestFolder,
@@ -16,12 +16,9 @@ pub(crate) struct Power {
 impl Power {
     pub(crate) fn new() -> Self {
         let state = TestFolder::new();
-        let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup");
         for name in ["power", "kill"] {
-            let mut compiler = Command::new(std::env::var_os("CC").unwrap_or("cc".into()));
-            compiler.args(["-shared", "-fPIC", "-Wall", "-pthread", "-o"]);
-            compiler.arg(state.path().join(format!("{name}.so")));
-            succeeds(compiler.arg(format!("{sources}/{name}.c")).arg("-ldl"));
+            let library = state.path().join(format!("{name}.so"));
+            compile_library(&format!("backup/{name}.c"), &library);
         }
         Self { state }
     }

@@ -130,9 +130,8 @@ fn an_offset_that_was_deleted_and_stored_again_before_a_power_cut_is_no_damage()
         let mut site = Site::new(nodes);
         site.cluster.set_all("IGGY_PARTITION_SYNC_DELAY", "1h");
         for node in 0..nodes {
-            for (variable, value) in power.variables(&site.cluster.data(node)) {
-                site.cluster.set(node, variable, &value);
-            }
+            site.cluster
+                .preload(node, &power.variables(&site.cluster.data(node)));
         }
         site.start();
         site.create_topics();

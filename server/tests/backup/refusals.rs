@@ -10,9 +10,9 @@ use super::compressed::FORMS;
 use super::site::{
     Site, TOPICS, assert_says, ends_with, files, flip, interrupt, program, succeeds,
 };
+use crate::support::TestFolder;
 use crate::support::web::{self, WebRequest};
 use crate::support::web_tls::Certificate;
-use crate::support::{Credential, TestFolder};
 
 pub(super) fn assert_private(folder: &Path) {
     for path in files(folder).into_keys() {
@@ -47,14 +47,7 @@ fn only_an_administrator_takes_a_backup() {
     let address = site.cluster.ports(0).http.address;
     let ask = |method, target, bearer: Option<&str>, body: serde_json::Value| {
         let body = body.to_string();
-        let request = WebRequest {
-            method,
-            target,
-            bearer,
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, target, bearer).with_json(&body);
         web::send(address, &request).expect("an answer")
     };
     let user = json!({ "username": "manage_users", "password": "secret" });
@@ -77,9 +70,7 @@ fn only_an_administrator_takes_a_backup() {
     site.create_user("second", |flag| flag.starts_with("manage"));
     succeeds(site.backup(&backup).envs(login("second")));
     site.cluster.issue_access_token(0);
-    let Credential::Token(token) = &site.cluster.credential else {
-        panic!("a token was issued");
-    };
+    let token = site.cluster.access_token();
     succeeds(anonymous.env("BIPLANE_TOKEN", token));
 
     let told = ends_with(1, &mut site.backup(&site.cluster.data(0)));

@@ -2,24 +2,23 @@
 
 use std::process::Command;
 
-use serde_json::json;
-
 use super::bucket::place;
 use super::mock_s3::{Fault, MockS3};
 use super::site::{STREAM, Site, TOPICS, assert_says, messages, succeeds};
+use crate::support::bodies::retention_json;
 use crate::support::deployment::LIMIT;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{server, wait_until};
 
 const INTERVAL: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL";
 const CLEANER: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_CLEANER_ENABLED";
 
 fn alter(site: &Site, topic: &str, limit: [&str; 2]) -> Command {
-    let mut command = server::program();
-    let address = site.cluster.ports(0).http.address.to_string();
-    command.args(["topic", "alter", STREAM, topic, "--address", &address]);
-    command.args(limit).arg("--yes").env_remove("BIPLANE_TOKEN");
-    command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
-    command
+    let words = ["topic", "alter", STREAM, topic, limit[0], limit[1], "--yes"];
+    server::as_root(
+        server::program(),
+        site.cluster.ports(0).http.address,
+        &words,
+    )
 }
 
 fn wait_for_count(site: &mut Site, topic: &str, expected: u64) {
@@ -92,10 +91,7 @@ fn a_restore_says_what_expires_at_once_and_how_to_hold_it() {
 
     site.store_offset(TOPICS[0], 0);
     for topic in TOPICS {
-        let body = json!({
-            "name": topic, "compression_algorithm": "none", "message_expiry": 1,
-            "max_topic_size": 0,
-        });
+        let body = retention_json(topic, 1, 0);
         site.call("PUT", &format!("/streams/{STREAM}/topics/{topic}"), body);
     }
     succeeds(&mut site.backup(&backup));

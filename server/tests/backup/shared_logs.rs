@@ -9,6 +9,7 @@ use serde_json::json;
 use super::site::{STREAM, Site, assert_says, ends_with, files, flip, program, succeeds};
 use super::tail::{PAYLOAD, fill_log, log_files, start};
 use crate::operations::histories::wait_owner;
+use crate::support::bodies::topic_json;
 use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 
@@ -163,11 +164,11 @@ fn with_redo_writes() -> (Site, super::site::Content) {
     let mut site = Site::new(3);
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));
-    let topic = json!({
-        "name": "persisted", "partitions_count": 1, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0,
-        "options": { "durability": "persisted", "consumer_offset_durability": "persisted" },
-    });
+    let topic = topic_json(
+        "persisted",
+        1,
+        json!({ "durability": "persisted", "consumer_offset_durability": "persisted" }),
+    );
     site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
     site.send(("persisted", 0), 6, 100);
     site.store_offset("persisted", 2);

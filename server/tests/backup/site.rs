@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::durability;
+use crate::support::files::files_below;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
@@ -389,16 +390,8 @@ pub(crate) fn interrupt(command: &Command) {
 
 /// Every file below `folder` with its content.
 pub(crate) fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(folder).expect("a folder") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            found.append(&mut files(&path))
-        } else {
-            drop(found.insert(path.clone(), fs::read(path).expect("a file")))
-        }
-    }
-    found
+    let read = |path: PathBuf| (path.clone(), fs::read(path).expect("a file"));
+    files_below(folder).into_iter().map(read).collect()
 }
 
 /// Changes the JSON of the latest manifest, and corrects its checksum.

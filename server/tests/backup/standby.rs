@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -14,13 +14,15 @@ use super::mock_s3::{Fault, MockS3};
 use super::site::{
     STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, listed, succeeds,
 };
+use crate::support::background::KillOnDrop;
+use crate::support::bodies::retention_json;
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const INTERVAL: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL";
 
 pub(crate) struct Follower {
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
@@ -31,7 +33,7 @@ impl Follower {
         let file = File::create(&log).unwrap();
         restore.arg("--follow");
         restore.stdout(file.try_clone().unwrap()).stderr(file);
-        let child = restore.spawn().unwrap();
+        let child = KillOnDrop(restore.spawn().unwrap());
         Self { child, log }
     }
 
@@ -47,15 +49,8 @@ impl Follower {
     }
 
     pub(super) fn exit_code(&mut self) -> Option<i32> {
-        let ended = || self.child.try_wait().unwrap().ok_or("it runs".to_owned());
+        let ended = || self.child.0.try_wait().unwrap().ok_or("it runs".to_owned());
         wait_until("the follower's end", LIMIT, ended).code()
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -101,10 +96,7 @@ pub(super) fn assert_equal(one: &Site, other: &Site) {
 }
 
 pub(super) fn limit_size(site: &mut Site, topic: &str, bytes: u64) {
-    let body = json!({
-        "name": topic, "compression_algorithm": "none", "message_expiry": 0,
-        "max_topic_size": bytes,
-    });
+    let body = retention_json(topic, 0, bytes);
     site.call("PUT", &format!("/streams/{STREAM}/topics/{topic}"), body);
 }
 
@@ -113,9 +105,7 @@ pub(super) fn wait_for_removal(site: &mut Site, topic: &str, offset: u64) {
     wait_until("retention", LIMIT, || {
         let polled = site.get(0, &format!("{target}&count=1"));
         let first = polled["messages"][0]["header"]["offset"].as_u64();
-        (first > Some(offset))
-            .then_some(())
-            .ok_or(format!("{first:?}"))
+        ensure(first > Some(offset), format!("{first:?}"))
     });
 }
 
@@ -246,7 +236,7 @@ fn a_standby_of_a_bucket_fetches_each_message_once_and_rides_out_failures() {
     assert_eq!(fetched().count(), 1);
 
     s3.fail(("GET", "backup.manifest"), 6, Fault::CutBefore);
-    kill_process(Pid::from_child(&follower.child), Signal::TERM).unwrap();
+    kill_process(Pid::from_child(&follower.child.0), Signal::TERM).unwrap();
     assert_eq!(follower.exit_code(), Some(0));
     s3.heal();
     succeeds(&mut s3.serves(finish(&target, 0, place(), &generation)));
@@ -323,7 +313,7 @@ fn each_slip_around_a_finish_is_refused_or_harmless() {
     assert_says(&follow(&target, 1), "in use");
     assert_says(&ends_with(1, &mut target.restore(0, &backup)), &first);
     ends_with(1, &mut finish(&target, 0, &backup, "20200101T000000Z-9"));
-    assert!(follower.child.try_wait().unwrap().is_none());
+    assert!(follower.child.0.try_wait().unwrap().is_none());
     drop(follower);
     target.cluster.start(0);
     assert_eq!(target.cluster.wait_exit(0).code(), Some(1));

@@ -5,11 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use super::finals::freeze;
 use super::site::{Site, TOPICS, assert_says, ends_with, files, flip, program, succeeds};
 use super::standby::{Follower, assert_equal, back_up, finish};
 use super::standby_alone::{plain_restore, standby_at};
 use crate::support::deployment::LIMIT;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::wait_until;
 
 pub(super) const CURRENT: &str = "current_timestamp_seconds";
 
@@ -196,13 +197,7 @@ fn a_standby_that_must_delete_first_takes_its_claim_back() {
 fn a_standby_is_no_longer_final_once_it_sees_a_run_after_the_freeze() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
-    let freeze = |site: &Site, flags: &[&str]| {
-        let mut command = server::program();
-        let address = site.cluster.ports(0).http.address.to_string();
-        command.args(["freeze", "--address", &address]).args(flags);
-        command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
-        succeeds(command.env_remove("BIPLANE_TOKEN"));
-    };
+
     freeze(&site, &[]);
     let name = back_up(|| site.backup(&backup));
     let standby = standby_at(&backup, &name);

@@ -3,13 +3,14 @@
 use std::fs;
 
 use biplane_journal::decode_superblock;
-use serde_json::json;
 
+use super::finals::freeze;
 use super::site::{STREAM, Site, TOPICS, assert_says, files, listed, messages, succeeds};
 use super::standby::{back_up, finish};
 use crate::agreement::wait_reason;
+use crate::support::bodies::retention_json;
 use crate::support::deployment::LIMIT;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{ensure, wait_until};
 
 #[cfg(target_os = "linux")]
 #[test]
@@ -56,10 +57,7 @@ fn expired_messages_go_although_young_ones_follow_them() {
         .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_CLEANER_ENABLED", "false");
     site.start();
     site.create_topics();
-    let body = json!({
-        "name": TOPICS[1], "compression_algorithm": "none", "message_expiry": 1_000_000,
-        "max_topic_size": 0,
-    });
+    let body = retention_json(TOPICS[1], 1_000_000, 0);
     let topic = format!("/streams/{STREAM}/topics/{}", TOPICS[1]);
     site.call("PUT", &topic, body);
     site.send((TOPICS[1], 0), 3, 10);
@@ -74,10 +72,7 @@ fn expired_messages_go_although_young_ones_follow_them() {
     restored.start();
     wait_until("retention", LIMIT, || {
         let left = messages(&restored.content(0), 1, 0).len();
-        (1..=2)
-            .contains(&left)
-            .then_some(())
-            .ok_or(left.to_string())
+        ensure((1..=2).contains(&left), left.to_string())
     });
 }
 
@@ -153,13 +148,7 @@ fn a_final_generation_serves_unfrozen_in_no_lower_view_until_a_later_one_overtak
     site.send_to_all(2, 10);
     site.cluster.stop_all();
     site.start();
-    let freeze = |site: &Site, flags: &[&str]| {
-        let mut command = server::program();
-        let address = site.cluster.ports(0).http.address.to_string();
-        command.args(["freeze", "--address", &address]).args(flags);
-        command.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
-        succeeds(command.env_remove("BIPLANE_TOKEN"));
-    };
+
     freeze(&site, &[]);
     succeeds(site.backup(&backup).args(["--keep", "2"]));
     let last = listed(&mut site.backup(&backup)).remove(0);

@@ -10,14 +10,9 @@ use super::folders::filled;
 use super::{assert_all_serve, topic_path};
 use crate::backup::site::{PARTITIONS, Site, TOPICS, program, succeeds};
 use crate::support::deployment::LIMIT;
+use crate::support::files::entries;
 use crate::support::shim::Shim;
 use crate::support::wait_until;
-
-/// The entries of a folder that a running node may be removing.
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let listed = fs::read_dir(folder).into_iter().flatten().flatten();
-    listed.map(|entry| entry.path()).collect()
-}
 
 /// The folders of all partitions of all nodes, under any name.
 fn folders(site: &Site) -> Vec<PathBuf> {
@@ -42,9 +37,7 @@ fn has_messages(folder: &Path) -> bool {
 /// Deletes the topics, creates them again, and kills all nodes when only the segments are left.
 fn killed_during_a_deletion(nodes: usize) -> Site {
     let (mut site, shim) = (filled(nodes), Shim::new());
-    for (name, value) in shim.variables() {
-        site.cluster.set_all(name, &value);
-    }
+    site.cluster.preload_all(&shim.variables());
     site.cluster.set_all("SHIM_REMOVALS", "stall");
     site.start();
     for topic in TOPICS {
@@ -126,9 +119,7 @@ fn folders_that_cannot_be_renamed_are_removed_in_place() {
     let shim = Shim::new();
     for mode in ["layer", "mounted"] {
         let mut site = filled(1);
-        for (name, value) in shim.variables() {
-            site.cluster.set_all(name, &value);
-        }
+        site.cluster.preload_all(&shim.variables());
         site.cluster.set_all("SHIM_FOLDERS", mode);
         for folder in folders(&site) {
             fs::create_dir(folder.join("lost+found")).unwrap();

@@ -4,21 +4,18 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use biplane_wire::request::{DeleteSegments, TopicRequest};
-use biplane_wire::{Codec as _, Identifier, Operation};
+use biplane_wire::{Codec as _, Operation};
 use serde_json::{Value, json};
 
 use super::{assert_all_serve, restart_with_shim, topic_path, with_links};
 use crate::backup::site::{STREAM, TOPICS};
+use crate::support::bodies::{named, retention_json, topic_json};
 use crate::support::raw_client::send_body;
 
 /// Two of these fill a segment.
 const LARGE: usize = 600 << 10;
 /// For removals that must not happen.
 const GRACE: Duration = Duration::from_secs(2);
-
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).expect("a name")
-}
 
 fn purge_of(topic: &str) -> Vec<u8> {
     TopicRequest {
@@ -68,10 +65,7 @@ fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
 fn a_send_that_follows_an_answered_purge_stays() {
     let mut site = with_links(&[]);
     let shim = restart_with_shim(&mut site, 2);
-    let topic = json!({
-        "name": "spread", "partitions_count": 3, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0, "options": { "primaries": "spread" },
-    });
+    let topic = topic_json("spread", 3, json!({ "primaries": "spread" }));
     site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
     let mut producer = site.cluster.raw(2);
     let mut send = |size: usize| {
@@ -107,12 +101,7 @@ fn a_node_that_is_cut_off_does_not_go_by_an_expiry_that_was_raised() {
     const EXPIRY: Duration = Duration::from_secs(12);
     let mut site = with_links(&[("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms")]);
     let topic = TOPICS[0];
-    let expiring = |expiry: Duration| {
-        json!({
-            "name": topic, "compression_algorithm": "none", "max_topic_size": 0,
-            "message_expiry": expiry.as_micros() as u64,
-        })
-    };
+    let expiring = |expiry: Duration| retention_json(topic, expiry.as_micros() as u64, 0);
     site.create_topic(topic);
     site.call("PUT", &topic_path(topic), expiring(EXPIRY));
     site.send((topic, 0), 3, LARGE);

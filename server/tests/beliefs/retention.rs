@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{served, topic_path, with_links};
 use crate::backup::site::{Site, TOPICS};
+use crate::support::bodies::retention_json;
 use crate::support::deployment::LIMIT;
 use crate::support::outages::JUMP;
 use crate::support::server::{old_program, program_under_test};
@@ -146,10 +147,7 @@ fn roll_under_retention(first_program: &Path) {
     send(&mut site, 2, LARGE);
     for topic in TOPICS {
         site.store_offset(topic, 0);
-        let expiring = json!({
-            "name": topic, "compression_algorithm": "none", "max_topic_size": 0,
-            "message_expiry": 1_000_000,
-        });
+        let expiring = retention_json(topic, 1_000_000, 0);
         site.call("PUT", &topic_path(topic), expiring);
     }
     let mut sent = 2;

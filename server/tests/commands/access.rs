@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::Value;
 
 use super::site::{Site, assert_fails, feed, printed};
+use crate::support::ensure;
 use crate::support::web_tls::Certificate;
 
 #[test]
@@ -148,11 +149,7 @@ fn messages_travel_over_tls_whichever_port_has_it() {
         let mut status = site.command(&format!("status {trust}"));
         site.cluster.wait("the node", |_| {
             let output = status.output().unwrap();
-            output
-                .status
-                .success()
-                .then_some(())
-                .ok_or(format!("{output:?}"))
+            ensure(output.status.success(), format!("{output:?}"))
         });
         site.produce(&format!("s t{index} --create {trust}"), "secret\n");
         assert_eq!(site.run(&format!("consume s t{index} {trust}")), "secret\n");

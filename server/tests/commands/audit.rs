@@ -242,8 +242,7 @@ fn ten_thousand_refusals_add_few_lines_and_hide_no_change() {
         }
         assert_eq!(raw.drain().unwrap(), 98);
         if round % 5 == 0 {
-            root.next_request();
-            root.write(Operation::CreateStream, name.as_bytes())
+            root.write_next(Operation::CreateStream, name.as_bytes())
                 .unwrap();
         }
     }

@@ -2,10 +2,11 @@
 
 use std::process::{Command, Stdio};
 
-use super::reach::{forward_only, use_everything};
+use super::reach::use_everything;
 use super::site::{Site, assert_fails};
 use crate::support::deployment::LIMIT;
 use crate::support::ports::ClaimedPort;
+use crate::support::relay::forward_only;
 use crate::support::wait_until;
 use crate::support::web_tls::Certificate;
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::support::deployment::{Deployment, Setup, success};
-use crate::support::{PASSWORD, server};
+use crate::support::{PASSWORD, ensure, server};
 
 fn node() -> Deployment {
     let mut node = Deployment::new(Setup::new(1));
@@ -51,9 +51,7 @@ fn the_light_client_sends_to_all_partitions_in_turn_and_counts_each_send() {
             let count =
                 |turn: usize| topics[turn % 2]["partitions"][turn / 2]["messages_count"].as_u64();
             let stored: Vec<_> = (0..8).map(count).collect();
-            (stored == expected)
-                .then_some(())
-                .ok_or(format!("{stored:?} of {sends}"))
+            ensure(stored == expected, format!("{stored:?} of {sends}"))
         });
         assert_eq!(get(&node, "/personal-access-tokens"), Value::Array(vec![]));
     }

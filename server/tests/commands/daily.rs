@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::ranges::produce_and_crash;
 use super::site::{Site, assert_fails, feed, numbers, printed};
 
 #[test]
@@ -166,14 +167,7 @@ fn positions_mean_what_was_typed() {
 fn distances_count_messages_across_the_gap_of_a_crash() {
     let mut site = Site::start(1);
     site.run("topic create s t");
-    site.produce("s t", numbers(0..10));
-    site.cluster.stop_all();
-    site.cluster.start_all();
-    site.cluster.wait_all_ready();
-    site.produce("s t", numbers(10..11));
-    site.cluster.kill_all();
-    site.cluster.start_all();
-    site.cluster.wait_all_ready();
+    produce_and_crash(&mut site);
     site.produce("s t", numbers(11..13));
     let all = site.run("consume s t --group g");
     let last = site.run("consume s t --last 5");

@@ -27,8 +27,7 @@ enum Kind {
 /// A route that turns an HTTP token or an access token into an HTTP token.
 fn trade(site: &Site, route: &str, token: &str) -> Option<String> {
     let answer = site.call(0, "", &format!("POST {route}"), &json!({ "token": token }));
-    let token = answer.json()["access_token"]["token"].take();
-    token.as_str().map(str::to_owned)
+    answer.token()
 }
 
 /// Asks for an access token over each kind of session that `token` opens. A refusal must be one of
@@ -57,8 +56,7 @@ fn create(site: &Site, (kind, token): &(Kind, String), micros: u64) -> Vec<Optio
             name: Name::new(&name).unwrap(),
             expiry: micros,
         };
-        session.next_request();
-        let reply = session.write(Operation::CreatePersonalAccessToken, &request.encode());
+        let reply = session.write_next(Operation::CreatePersonalAccessToken, &request.encode());
         made.push(match reply {
             Ok(reply) => {
                 let raw = RawPersonalAccessToken::decode(&reply).unwrap();

@@ -76,8 +76,7 @@ async fn create_by_protocols(site: &Site, suffix: &str, opts_out: bool, expected
         options: Options::parse(options.bytes()).unwrap(),
     };
     let mut raw = connect_v12(site);
-    raw.next_request();
-    raw.write(Operation::CreateTopic, &creation.encode())
+    raw.write_next(Operation::CreateTopic, &creation.encode())
         .unwrap();
     assert_durability(site, expected, &format!("http{suffix} sdk{suffix} {name}"));
 }

@@ -70,9 +70,8 @@ impl Site {
     /// Returns an HTTP token for this password.
     pub(super) fn http_token(&self, node: usize, user: &str, password: &str) -> String {
         let body = json!({ "username": user, "password": password });
-        let answer = self.call(node, "", "POST /users/login", &body).json();
-        let token = answer["access_token"]["token"].as_str();
-        token.expect("a token").to_owned()
+        let answer = self.call(node, "", "POST /users/login", &body);
+        answer.token().expect("a token")
     }
 
     /// Creates an access token of the user whom `bearer` belongs to.

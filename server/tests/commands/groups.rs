@@ -11,27 +11,23 @@ use super::site::{Site, assert_fails, numbers, printed};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::web::{self, WebRequest};
-use crate::support::{sdk, wait_until};
+use crate::support::{ensure, sdk, wait_until};
 
 fn wait_for_members(site: &Site, count: u32) {
     wait_until("the members", LIMIT, || {
         let group = site.json("group describe s t g");
-        (group["members"] == count)
-            .then_some(())
-            .ok_or(group.to_string())
+        ensure(group["members"] == count, group.to_string())
     });
 }
 
 /// The status of a seek that the command has not checked first.
 fn seek_over_http(site: &Site, token: &str) -> u16 {
-    let request = WebRequest {
-        method: "PUT",
-        target: "/streams/s/topics/t/consumer-groups/g/offsets",
-        bearer: Some(token),
-        content_type: Some("application/json"),
-        body: Some(br#"{"partition_id":0,"next_offset":1}"#),
-        ..WebRequest::default()
-    };
+    let request = WebRequest::new(
+        "PUT",
+        "/streams/s/topics/t/consumer-groups/g/offsets",
+        Some(token),
+    )
+    .with_json(br#"{"partition_id":0,"next_offset":1}"#);
     web::send(site.address.parse().unwrap(), &request)
         .unwrap()
         .status

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE};
+use crate::support::relay::forward;
 use crate::support::web::{self, WebRequest};
 
 /// Both clusters take it, as every `biplane dev` does.

@@ -15,7 +15,7 @@ use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::raw_client::RawClient;
 use crate::support::web_tls::Certificate;
-use crate::support::{Credential, wait_until};
+use crate::support::{Credential, ensure, wait_until};
 
 const NEW_SECRET: &str = "the-second-shared-secret-of-these-nodes";
 const TOKEN_KEY: &str = "the-second-key-for-the-tokens-of-http";
@@ -215,9 +215,7 @@ fn wait_for_numbers(worker: &mut Background, count: usize) {
     wait_until("the worker", LIMIT, || {
         assert_eq!(worker.exit(), None, "{}", worker.told());
         let read = numbers_in(&worker.told()).len();
-        (read >= count)
-            .then_some(())
-            .ok_or(format!("{read} of {count}"))
+        ensure(read >= count, format!("{read} of {count}"))
     });
 }
 

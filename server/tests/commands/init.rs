@@ -1,8 +1,6 @@
 //! `biplane init`, and nodes that are started as it says.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 use std::process::{Command, Output};
 
 use futures_rustls::pki_types::CertificateDer;
@@ -10,6 +8,7 @@ use futures_rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 
 use super::site::{assert_fails, feed, isolate, printed};
+use crate::backup::site::files;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
@@ -79,17 +78,6 @@ impl Desk {
     }
 }
 
-fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for path in fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()) {
-        match fs::read(&path) {
-            Ok(bytes) => _ = files.insert(path.display().to_string(), bytes),
-            Err(_) => files.extend(contents(&path)),
-        }
-    }
-    files
-}
-
 #[test]
 fn the_printed_commands_run_a_single_node() {
     Desk(TestFolder::new()).set_up(&["127.0.0.1"]);
@@ -120,7 +108,7 @@ fn three_nodes_run_as_printed_and_reload_renewed_certificates() {
 fn a_renewal_keeps_the_ca_and_the_names_and_changes_no_file() {
     let desk = Desk(TestFolder::new());
     desk.init("a.example b.example c.example --name balancer.example");
-    let before = contents(desk.0.path());
+    let before = files(desk.0.path());
     assert_fails(
         desk.output("biplane init 10.0.0.1"),
         1,
@@ -128,7 +116,7 @@ fn a_renewal_keeps_the_ca_and_the_names_and_changes_no_file() {
     );
     desk.init("--renew cluster moved.example");
     desk.init("--renew cluster");
-    let after = contents(desk.0.path());
+    let after = files(desk.0.path());
     assert!(before.iter().all(|(name, bytes)| after[name] == *bytes));
     for (run, host) in [(1, "moved"), (2, "moved"), (2, "a"), (2, "c")] {
         let folder = format!("cluster/renewal-{run}/{host}.example");

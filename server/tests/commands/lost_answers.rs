@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Output;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -11,6 +11,7 @@ use super::site::{Site, assert_fails, feed, numbers, printed};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::relay::listen;
 use crate::support::wait_until;
 
 /// Commands that send no change to a cluster over HTTP, with all their subcommands. `bench` is a
@@ -39,19 +40,13 @@ pub(super) struct LossyProxy {
 
 impl LossyProxy {
     pub(super) fn start(node: SocketAddr, loss: Loss) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let proxy = Self {
-            address: listener.local_addr().unwrap(),
-            hit: Arc::default(),
-        };
-        let hit = Arc::clone(&proxy.hit);
-        thread::spawn(move || {
-            for caller in listener.incoming().flatten() {
-                let hit = Arc::clone(&hit);
-                thread::spawn(move || carry(caller, node, loss, &hit));
-            }
+        let hit = Arc::new(Mutex::new(HashSet::new()));
+        let shared = Arc::clone(&hit);
+        let address = listen(move |caller| {
+            let hit = Arc::clone(&shared);
+            thread::spawn(move || carry(caller, node, loss, &hit));
         });
-        proxy
+        Self { address, hit }
     }
 
     /// The number of changes that it has hit since the last call. It will hit those again.
@@ -172,9 +167,7 @@ impl Scene {
         self.site.run("group seek s t held --to 1 --yes");
         self.site.run("topic alter s t --retention 1s --yes");
         wait_until("the retained messages", LIMIT, || {
-            let lag = self.site.json("lag s t");
-            let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
-            is_held.then_some(()).ok_or(lag.to_string())
+            self.site.holds_messages("s t")
         });
         self.run("release s t --group held --yes");
         assert_fails(self.site.output("group describe s t held"), 1, "no group");

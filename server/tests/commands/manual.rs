@@ -3,9 +3,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::site::{assert_fails, isolate, printed};
+use crate::support::background::KillOnDrop;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::processes_with;
 use crate::support::ports::HeldPorts;
@@ -20,16 +21,6 @@ fn commands(text: &str) -> Vec<&str> {
         .map(|it| it.split("```").next().unwrap());
     let runs = |line: &&str| line.starts_with("biplane ") || line.contains("| biplane ");
     blocks.flat_map(str::lines).filter(runs).collect()
-}
-
-/// Its nodes end with it.
-struct Dev(Child);
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -72,7 +63,7 @@ fn three_commands_lead_from_nothing_to_a_message() {
     let run = |line| shell(line, &home).output().unwrap();
 
     let mut dev = shell(&format!("exec {start}"), folder.path());
-    let dev = Dev(dev.stdout(Stdio::null()).spawn().unwrap());
+    let dev = KillOnDrop(dev.stdout(Stdio::null()).spawn().unwrap());
     // The next command need not wait until the cluster is ready.
     let note = home.join(format!("dev/{}", port + 200));
     wait_until("its note", LIMIT, || {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::lost_answers::{Loss, LossyProxy};
-use super::reach::{forward, forward_only};
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
 use crate::support::ports::ClaimedPort;
+use crate::support::relay::{forward, forward_only, listen};
 use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
 use crate::support::web_tls::Certificate;
@@ -84,28 +84,23 @@ impl Drop for Nginx {
 
 /// A way to `node` that hangs up in place of the answer to a DELETE, after `meanwhile`.
 fn losing_answers(node: SocketAddr, mut meanwhile: Command) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        for mut caller in listener.incoming().flatten() {
-            // These requests have no body, and nginx sends one on each connection.
-            let mut request = Vec::new();
-            let mut byte = [0];
-            while !request.ends_with(b"\r\n\r\n") && caller.read_exact(&mut byte).is_ok() {
-                request.extend(byte);
-            }
-            let mut server = TcpStream::connect(node).unwrap();
-            server.write_all(&request).unwrap();
-            let mut answer = Vec::new();
-            server.read_to_end(&mut answer).unwrap();
-            if request.starts_with(b"DELETE") {
-                assert!(meanwhile.output().unwrap().status.success())
-            } else {
-                drop(caller.write_all(&answer))
-            }
+    listen(move |mut caller| {
+        // These requests have no body, and nginx sends one on each connection.
+        let mut request = Vec::new();
+        let mut byte = [0];
+        while !request.ends_with(b"\r\n\r\n") && caller.read_exact(&mut byte).is_ok() {
+            request.extend(byte);
         }
-    });
-    address
+        let mut server = TcpStream::connect(node).unwrap();
+        server.write_all(&request).unwrap();
+        let mut answer = Vec::new();
+        server.read_to_end(&mut answer).unwrap();
+        if request.starts_with(b"DELETE") {
+            assert!(meanwhile.output().unwrap().status.success())
+        } else {
+            drop(caller.write_all(&answer))
+        }
+    })
 }
 
 #[test]
@@ -149,17 +144,8 @@ fn fill_segments(site: &Site, messages: usize) {
 
 /// The status of a request such as `DELETE /purge`, below [`TOPIC`], at the site's address.
 fn status_of(site: &Site, token: &str, line: &str, body: &Value) -> u16 {
-    let (method, rest) = line.split_once(' ').unwrap();
-    let body = (!body.is_null()).then(|| body.to_string());
-    let request = WebRequest {
-        method,
-        target: &format!("{TOPIC}{rest}"),
-        bearer: Some(token),
-        content_type: Some("application/json"),
-        body: body.as_deref().map(str::as_bytes),
-        more: "",
-    };
-    let answer = web::send(site.address.parse().unwrap(), &request);
+    let line = line.replacen(' ', &format!(" {TOPIC}"), 1);
+    let answer = web::call(site.address.parse().unwrap(), Some(token), &line, body);
     answer.unwrap().status
 }
 

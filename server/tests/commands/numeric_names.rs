@@ -9,10 +9,10 @@ use biplane_wire::{
 };
 use serde_json::{Value, json};
 
-use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::relay::forward;
 use crate::support::{server, wait_until};
 
 /// The name of one object of each kind, and the id of another. A user's name needs three bytes.
@@ -71,8 +71,7 @@ fn crowded_site() -> Site {
             offset: 0,
             ack: AckLevel::Quorum,
         };
-        raw.next_request();
-        raw.write(Operation::StoreConsumerOffset, &store.encode())
+        raw.write_next(Operation::StoreConsumerOffset, &store.encode())
             .unwrap();
     }
     site

@@ -10,6 +10,7 @@ use super::ended_access::lasting_sessions;
 use super::revocation::status;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::dev_cluster::text;
+use crate::support::ensure;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::tidy::files;
 
@@ -44,9 +45,7 @@ impl Site {
         let file = self.order_file(node);
         self.cluster.start(node);
         self.cluster.wait("the end of the order", |_| {
-            (!file.exists())
-                .then_some(())
-                .ok_or("it is open".to_owned())
+            ensure(!file.exists(), "it is open")
         });
     }
 }
@@ -180,7 +179,7 @@ fn a_backup_node_takes_the_lead_and_resets_root_once() {
     site.cluster.wait("the node's turn as primary", |cluster| {
         let log = cluster.log(node);
         let has_led = log.contains("metadata role change=Primary");
-        has_led.then_some(()).ok_or(log)
+        ensure(has_led, log)
     });
     for node in site.cluster.all() {
         assert!(site.accepts(node, "iggy", password.trim()) && !site.accepts(node, "iggy", "iggy"));

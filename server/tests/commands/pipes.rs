@@ -14,7 +14,7 @@ use super::site::{Site, assert_fails, numbers, printed};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 fn spawn(site: &Site, words: &str) -> Child {
     let mut command = site.command(words);
@@ -29,16 +29,14 @@ fn signal(process: &Child, signal: Signal) {
 fn wait_until_it_holds(pipe: impl AsFd, bytes: usize) {
     wait_until("the content of a pipe", LIMIT, || {
         let held = rustix::io::ioctl_fionread(&pipe).unwrap();
-        (held == bytes as u64).then_some(()).ok_or(held.to_string())
+        ensure(held == bytes as u64, held.to_string())
     });
 }
 
 fn wait_for_group(site: &Site, field: &str, value: u64) {
     wait_until(field, LIMIT, || {
         let group = site.json("group describe s t g");
-        (group[field] == value)
-            .then_some(())
-            .ok_or(group.to_string())
+        ensure(group[field] == value, group.to_string())
     });
 }
 
@@ -89,7 +87,7 @@ fn a_stopped_producer_names_its_last_line_although_its_input_goes_on() {
     let writer = std::thread::spawn(move || while input.write_all(&b"y\n".repeat(999)).is_ok() {});
     wait_until("a message", LIMIT, || {
         let shown = text(&site.output("consume s t -n 1"));
-        (shown.trim() == "y").then_some(()).ok_or(shown)
+        ensure(shown.trim() == "y", shown)
     });
     let told = terminated(producer);
     writer.join().unwrap();

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::{DevCluster, text};
 use crate::support::ports::{ClaimedPort, HeldPorts};
 use crate::support::proxy::Proxy;
+use crate::support::relay::forward;
 use crate::support::wait_until;
 use crate::support::web_tls::Certificate;
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::site::{Site, numbers};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::{sdk, wait_until};
+use crate::support::{ensure, sdk, wait_until};
 
 /// Starts a single node, and waits for the feature level at which a purge keeps the numbering.
 fn site() -> Site {
@@ -21,9 +21,7 @@ fn site() -> Site {
             .call(0, site.token(), "GET /status", &Value::Null)
             .json();
         let level = &status["feature_level"];
-        (level["cluster"].as_u64() >= Some(6))
-            .then_some(())
-            .ok_or(level.to_string())
+        ensure(level["cluster"].as_u64() >= Some(6), level.to_string())
     });
     site
 }
@@ -48,7 +46,7 @@ async fn the_official_consumer_with_its_defaults_reads_all_that_follows_a_purge(
     assert_reads(&mut consumer, 0..60).await;
     wait_until("the stored offset", LIMIT, || {
         let group = site.json("group describe s t g");
-        (group["lag"] == 0).then_some(()).ok_or(group.to_string())
+        ensure(group["lag"] == 0, group.to_string())
     });
     site.run("topic purge s t --yes");
     site.produce("s t", numbers(60..160));
@@ -92,7 +90,7 @@ fn retention_waits_for_a_group_after_a_purge_too() {
         site.produce(&format!("s {topic}"), numbers(0..100));
         wait_until("the expiry", LIMIT, || {
             let left = site.run("consume s unread");
-            left.is_empty().then_some(()).ok_or(left)
+            ensure(left.is_empty(), left)
         });
     }
     assert_eq!(site.run("consume s t --group g"), numbers(0..100));

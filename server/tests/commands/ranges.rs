@@ -2,6 +2,18 @@
 
 use super::site::{Site, assert_fails, numbers};
 
+/// Produces 11 messages, the last after a clean restart, and then kills all nodes and starts them.
+pub(super) fn produce_and_crash(site: &mut Site) {
+    site.produce("s t", numbers(0..10));
+    site.cluster.stop_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+    site.produce("s t", numbers(10..11));
+    site.cluster.kill_all();
+    site.cluster.start_all();
+    site.cluster.wait_all_ready();
+}
+
 #[test]
 fn last_counts_back_from_until() {
     let site = Site::start(1);
@@ -23,14 +35,7 @@ fn last_counts_back_from_until() {
 fn last_counts_back_across_the_gap_of_a_crash() {
     let mut site = Site::start(3);
     site.run("topic create s t --durability replicated");
-    site.produce("s t", numbers(0..10));
-    site.cluster.stop_all();
-    site.cluster.start_all();
-    site.cluster.wait_all_ready();
-    site.produce("s t", numbers(10..11));
-    site.cluster.kill_all();
-    site.cluster.start_all();
-    site.cluster.wait_all_ready();
+    produce_and_crash(&mut site);
     site.produce("s t", numbers(11..14));
     let newest = site.json("consume s t --last 1")["offset"]
         .as_u64()

@@ -1,62 +1,13 @@
 //! Commands work through any one node, and never pass off old or partial figures as whole.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::thread;
-
 use serde_json::json;
 
 use super::site::{Site, assert_fails, feed, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::relay::forward_only;
 use crate::support::unwrapped;
 use crate::support::wait_until;
-
-/// Forwards one port. In what comes back, the nodes' host becomes one where none of them listens,
-/// as their addresses are out of reach from behind `kubectl port-forward`.
-/// Several nodes get the connections in turn.
-pub(crate) fn forward_only(nodes: Vec<SocketAddr>) -> String {
-    let mut turns = nodes.into_iter().cycle();
-    let hosts = ("\"127.0.0.1\"".to_owned(), "\"127.0.0.9\"".to_owned());
-    forward(move || turns.next().unwrap(), vec![hosts])
-}
-
-/// Forwards each connection to the `next` address, and swaps texts for others of their length.
-pub(crate) fn forward(
-    mut next: impl FnMut() -> SocketAddr + Send + 'static,
-    swaps: Vec<(String, String)>,
-) -> String {
-    let copy = move |mut from: TcpStream, mut to: TcpStream| {
-        let swaps = swaps.clone();
-        thread::spawn(move || {
-            let mut bytes = vec![0; 1 << 16];
-            while let Ok(count @ 1..) = from.read(&mut bytes) {
-                for at in 0..count {
-                    for (old, new) in &swaps {
-                        if bytes[at..count].starts_with(old.as_bytes()) {
-                            bytes[at..][..old.len()].copy_from_slice(new.as_bytes());
-                        }
-                    }
-                }
-                if to.write_all(&bytes[..count]).is_err() {
-                    break;
-                }
-            }
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            if let Ok(server) = TcpStream::connect(next()) {
-                copy(caller.try_clone().unwrap(), server.try_clone().unwrap());
-                copy(server, caller);
-            }
-        }
-    });
-    address.to_string()
-}
 
 pub(super) fn use_everything(site: &mut Site, topic: &str) {
     site.produce(&format!("s {topic} --create"), numbers(0..3000));

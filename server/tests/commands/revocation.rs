@@ -8,13 +8,13 @@ use biplane_wire::{Command, Operation};
 use iggy::prelude::StreamClient as _;
 use serde_json::{Value, json};
 
-use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, Listener, Setup};
 use crate::support::raw_client::RawClient;
+use crate::support::relay::forward;
 use crate::support::ways::{Entry, Transport};
-use crate::support::{Credential, wait_until};
+use crate::support::{Credential, ensure, wait_until};
 
 pub(super) const LOGIN: &str = "/personal-access-tokens/login";
 pub(super) const REFRESH: &str = "/users/refresh-token";
@@ -87,7 +87,7 @@ async fn a_deletion_ends_sessions_over_every_transport_at_every_node() {
     // The logout takes a commit after that of the deletion.
     site.cluster.wait("the logout", |cluster| {
         let members = cluster.get_as_root(next, "/status/members")?.text();
-        (members == "[]").then_some(()).ok_or(members)
+        ensure(members == "[]", members)
     });
     site.produce("s t", "after\n");
     let told = follower.ends_with(1);
@@ -141,9 +141,7 @@ fn a_session_that_deletes_its_own_token_lasts_five_seconds() {
             ended == [false; 2] || began.elapsed() > Duration::from_millis(4_500),
             "{ended:?}"
         );
-        (ended == [true; 2])
-            .then_some(())
-            .ok_or(format!("{ended:?}"))
+        ensure(ended == [true; 2], format!("{ended:?}"))
     });
 }
 
@@ -167,9 +165,7 @@ fn an_expiry_ends_no_binary_session_and_revives_none() {
         let list = site
             .call(0, site.token(), "GET /personal-access-tokens", &Value::Null)
             .text();
-        (!list.contains("brief") && !list.contains("login-"))
-            .then_some(())
-            .ok_or(list)
+        ensure(!list.contains("brief") && !list.contains("login-"), list)
     });
     raw.streams().unwrap();
     assert_eq!(status(&site, 0, &issued), 401);

@@ -37,14 +37,12 @@ fn store_external(site: &Site, token: &str, offset: u64) -> WebAnswer {
         "consumer_kind": "external_group", "consumer_id": "g", "partition_id": 0, "offset": offset,
     });
     let body = body.to_string();
-    let request = WebRequest {
-        method: "PUT",
-        target: "/streams/s/topics/t/consumer-offsets",
-        bearer: Some(token.trim()),
-        content_type: Some("application/json"),
-        body: Some(body.as_bytes()),
-        ..WebRequest::default()
-    };
+    let request = WebRequest::new(
+        "PUT",
+        "/streams/s/topics/t/consumer-offsets",
+        Some(token.trim()),
+    )
+    .with_json(&body);
     wait_until("an answer", LIMIT, || {
         match web::send(site.address.parse().unwrap(), &request)? {
             answer if answer.status == 503 => Err(answer.text()),
@@ -88,11 +86,7 @@ fn the_hold_of_a_group_at_the_start_is_shown_and_can_be_released() {
     let site = start(Deployment::new(Setup::new(1)));
     site.run("group seek s t g --to 1h --yes");
     site.run("topic alter s t --retention 1s --yes");
-    wait_until("the hold", LIMIT, || {
-        let lag = site.json("lag s t");
-        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
-        is_held.then_some(()).ok_or(lag.to_string())
-    });
+    wait_until("the hold", LIMIT, || site.holds_messages("s t"));
     site.run("release s t --group g --yes");
     wait_until_empty(&site, "t");
 }
@@ -164,9 +158,7 @@ fn a_cluster_of_a_lower_level_refuses_a_seek_only_if_messages_are_due() {
 
     wait_until("messages beyond the size limit", LIMIT, || {
         site.produce("s t --raw", vec![b'x'; 1 << 20]);
-        let lag = site.json("lag s t");
-        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
-        is_held.then_some(()).ok_or(lag.to_string())
+        site.holds_messages("s t")
     });
     assert_fails(seek("g"), 1, "deleted at once");
     // Another group keeps the same segments, whether it has read less or more of the first.

@@ -3,9 +3,9 @@
 use futures::StreamExt as _;
 use iggy::prelude::{IggyMessage, Partitioning};
 
-use super::reach::forward;
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::LIMIT;
+use crate::support::relay::forward;
 use crate::support::sdk;
 
 #[test]

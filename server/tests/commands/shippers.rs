@@ -89,13 +89,7 @@ fn shippers_lose_nothing_in_a_failover_and_an_outage() {
             let name = format!("event-{count}-end");
             std::io::Write::write_all(&mut writer, format!("{name}\n").as_bytes()).unwrap();
             let alert = json!([{ "labels": { "alertname": name } }]).to_string();
-            let request = WebRequest {
-                method: "POST",
-                target: "/api/v2/alerts",
-                content_type: Some("application/json"),
-                body: Some(alert.as_bytes()),
-                ..WebRequest::default()
-            };
+            let request = WebRequest::new("POST", "/api/v2/alerts", None).with_json(&alert);
             let answer = wait_until("Alertmanager", LIMIT, || web::send(port.address, &request));
             assert_eq!(answer.status, 200, "{}", answer.text());
             count += 1;

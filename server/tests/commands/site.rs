@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::web::{self, WebAnswer, WebRequest};
-use crate::support::{Credential, server, wait_until};
+use crate::support::web::{self, WebAnswer};
+use crate::support::{ensure, server, wait_until};
 
 const LINE_LIMIT: Duration = Duration::from_secs(60);
 
@@ -85,10 +85,7 @@ impl Site {
     }
 
     pub(super) fn token(&self) -> &str {
-        match &self.cluster.credential {
-            Credential::Token(token) => token,
-            Credential::Password => unreachable!("a token was issued"),
-        }
+        self.cluster.access_token()
     }
 
     /// As root.
@@ -122,19 +119,16 @@ impl Site {
         ))
     }
 
+    /// A probe for whether the first consumer of a topic keeps messages from retention.
+    pub(super) fn holds_messages(&self, topic: &str) -> Result<(), String> {
+        let lag = self.json(&format!("lag {topic}"));
+        ensure(lag["consumers"][0]["held_bytes"].as_u64() > Some(0), lag)
+    }
+
     /// One HTTP request, such as `GET /streams`.
     pub(super) fn call(&self, node: usize, bearer: &str, line: &str, body: &Value) -> WebAnswer {
-        let (method, target) = line.split_once(' ').unwrap();
-        let body = (!body.is_null()).then(|| body.to_string());
-        let request = WebRequest {
-            method,
-            target,
-            bearer: Some(bearer),
-            content_type: Some("application/json"),
-            body: body.as_deref().map(str::as_bytes),
-            more: "",
-        };
-        web::send(self.cluster.ports(node).http.address, &request).unwrap()
+        let address = self.cluster.ports(node).http.address;
+        web::call(address, Some(bearer), line, body).unwrap()
     }
 
     /// The password or token that a command prints.
@@ -146,18 +140,8 @@ impl Site {
     /// Trades a token for one of the HTTP API.
     #[track_caller]
     pub(super) fn trade(&self, node: usize, route: &str, token: &str) -> String {
-        let answer = self
-            .call(
-                node,
-                "",
-                &format!("POST {route}"),
-                &json!({ "token": token }),
-            )
-            .json();
-        answer["access_token"]["token"]
-            .as_str()
-            .expect("a token")
-            .to_owned()
+        let (line, body) = (format!("POST {route}"), json!({ "token": token }));
+        self.call(node, "", &line, &body).token().expect("a token")
     }
 
     pub(super) fn logs(&self) -> String {

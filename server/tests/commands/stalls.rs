@@ -5,7 +5,7 @@ use biplane_wire::Operation;
 use super::site::Site;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const STALLED: &str = "biplane_consumer_stalled_seconds{stream=\"s\",topic=\"t\",kind=\"group\",\
                        consumer=\"g\"}";
@@ -33,9 +33,10 @@ fn a_hung_member_shows_beside_one_that_works() {
         site.produce("s t --partition 0", "line\n");
         site.produce("s t --partition 1", "line\n");
         let seconds = site.cluster.metric(primary, STALLED)?;
-        (seconds >= 3.0 && working.told().contains("line"))
-            .then_some(())
-            .ok_or(format!("{seconds} s"))
+        ensure(
+            seconds >= 3.0 && working.told().contains("line"),
+            format!("{seconds} s"),
+        )
     });
     assert!(
         site.cluster
@@ -69,6 +70,6 @@ fn a_hung_member_shows_beside_one_that_works() {
         let seconds = site
             .cluster
             .metric(backup, "biplane_consumer_stalled_max_seconds")?;
-        (seconds == 0.0).then_some(()).ok_or(format!("{seconds} s"))
+        ensure(seconds == 0.0, format!("{seconds} s"))
     });
 }

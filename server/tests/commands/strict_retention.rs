@@ -22,9 +22,7 @@ fn start(nodes: usize, flags: &str) -> Site {
         site.run(&format!("topic alter s {topic} --retention 1s --yes"));
     }
     wait_until("messages that the group retains", LIMIT, || {
-        let lag = site.json("lag s t");
-        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
-        is_held.then_some(()).ok_or(lag.to_string())
+        site.holds_messages("s t")
     });
     site
 }

@@ -3,8 +3,8 @@
 use super::site::{Site, assert_fails, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::unwrapped;
 use crate::support::wait_until;
+use crate::support::{ensure, unwrapped};
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
@@ -87,9 +87,10 @@ fn a_limit_below_the_segment_size_is_accepted_and_kept() {
     );
     site.cluster.wait("retention", |cluster| {
         let topic = cluster.get_as_root(0, "/streams/s/topics/t")?.json();
-        matches!(topic["messages_count"].as_u64(), Some(2..=6))
-            .then_some(())
-            .ok_or(topic.to_string())
+        ensure(
+            matches!(topic["messages_count"].as_u64(), Some(2..=6)),
+            topic.to_string(),
+        )
     });
 }
 
@@ -159,7 +160,7 @@ fn a_lower_size_limit_promises_only_what_whole_segments_allow() {
     wait_until("several segments", LIMIT, || {
         let told = text(&alter("many"));
         let is_bounded = told.contains("delete up to 1.0 MiB beyond the 2.0 MiB");
-        is_bounded.then_some(()).ok_or(told)
+        ensure(is_bounded, told)
     });
 }
 
@@ -201,7 +202,7 @@ fn a_group_holds_the_partitions_in_which_it_has_no_offset_and_is_named_for_it() 
     wait_until("a warning that names the group", LIMIT, || {
         let told = unwrapped(&text(&site.output("status")));
         let is_named = told.contains("consumer group \"billing\" keeps");
-        is_named.then_some(()).ok_or(told)
+        ensure(is_named, told)
     });
     let lag = site.json("lag");
     assert!(

@@ -1,14 +1,14 @@
 //! Commands behind a load balancer that picks a dead node, or a node that refuses their login.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use super::reach::{forward, forward_only};
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::relay::{forward, forward_only, listen};
 use crate::support::wait_until;
 
 const LOGIN: &str = "--username iggy --password iggy";
@@ -16,22 +16,17 @@ const LOGIN: &str = "--username iggy --password iggy";
 /// Answers each request's head with what `answer` makes of its first line, or hangs up. An answer
 /// is a status, and perhaps a body on a second line.
 fn backend(answer: fn(&str) -> Option<&'static str>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        for socket in listener.incoming().flatten() {
-            thread::spawn(move || {
-                let mut lines = BufReader::new(&socket).lines().map_while(Result::ok);
-                while let Some(status) = lines.next().as_deref().and_then(answer) {
-                    lines.find(String::is_empty);
-                    let (status, body) = status.split_once('\n').unwrap_or((status, ""));
-                    let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}", body.len());
-                    let _ = write!(&socket, "{head}\r\n\r\n{body}");
-                }
-            });
-        }
-    });
-    address
+    listen(move |socket| {
+        thread::spawn(move || {
+            let mut lines = BufReader::new(&socket).lines().map_while(Result::ok);
+            while let Some(status) = lines.next().as_deref().and_then(answer) {
+                lines.find(String::is_empty);
+                let (status, body) = status.split_once('\n').unwrap_or((status, ""));
+                let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}", body.len());
+                let _ = write!(&socket, "{head}\r\n\r\n{body}");
+            }
+        });
+    })
 }
 
 /// Three nodes, in which no election makes a change uncertain.

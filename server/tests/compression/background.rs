@@ -56,14 +56,8 @@ fn with_plain_segments() -> Scene {
 fn change_topic(scene: &mut Scene, method: &str, body: &Value) {
     let token = scene.nodes.renew_token(0);
     let body = body.to_string();
-    let request = WebRequest {
-        method,
-        target: "/streams/shop/topics/events",
-        bearer: Some(&token),
-        content_type: Some("application/json"),
-        body: Some(body.as_bytes()),
-        ..WebRequest::default()
-    };
+    let request =
+        WebRequest::new(method, "/streams/shop/topics/events", Some(&token)).with_json(&body);
     let answer = web::send(scene.nodes.ports(0).http.address, &request).unwrap();
     assert!(answer.status < 300, "{}", answer.text());
 }
@@ -149,9 +143,8 @@ fn retention_a_purge_and_a_deletion_remove_compressed_files_and_their_figures() 
         topic: Identifier::Numeric(0),
     };
     let mut client = scene.nodes.raw(0);
-    client.next_request();
     client
-        .write(Operation::PurgeTopic, &topic.encode())
+        .write_next(Operation::PurgeTopic, &topic.encode())
         .unwrap();
     scene.wait_compressed(0, 0);
     assert_eq!(wait_gauges(&mut scene, 0), (0, 0));
@@ -187,7 +180,7 @@ fn a_cluster_in_which_one_node_lacks_the_setting_warns_and_serves_the_same_every
     scene.send(3 * PER_SEGMENT + 1, payload);
     (0..2).for_each(|node| scene.wait_compressed(node, 3));
     assert_says(
-        &scene.wait_warning(2, "settings_differ"),
+        &scene.nodes.wait_warning(2, "settings_differ"),
         "partition.compress",
     );
     scene.nodes.wait_status(0);
@@ -231,7 +224,7 @@ fn a_job_that_fails_is_reported_delays_nothing_else_and_is_repeated() {
     let obstacle = scene.folder(0).join(format!("{:020}.log.zst.tmp", 0));
     fs::create_dir_all(&obstacle).unwrap();
     scene.fill(3);
-    let message = scene.wait_warning(0, "compression_fails");
+    let message = scene.nodes.wait_warning(0, "compression_fails");
     assert_says(&message, "0/00000000000000000000.log: ");
     assert_says(&scene.nodes.log(0), "compression_fails");
     scene.wait_compressed(0, 2);
@@ -280,7 +273,7 @@ fn a_full_disk_gets_better_by_itself_and_then_takes_several_times_its_size() {
     scene.nodes.set_all(COMPRESS, "true");
     scene.nodes.start_by(0, disk.server(), &[]);
     scene.nodes.renew_token(0);
-    scene.wait_warning(0, "compression_lacks_space");
+    scene.nodes.wait_warning(0, "compression_lacks_space");
     fs::remove_file(disk.file("filler")).unwrap();
     scene.nodes.wait_ready(0);
     scene.fill(100);

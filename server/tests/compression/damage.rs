@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::scene::{COMPRESS, PER_SEGMENT, Scene, payload};
 use crate::support::deployment::Setup;
-use crate::support::server;
+use crate::support::{ensure, server};
 
 /// A message is a little longer than half a frame, so a frame has parts of at most so many.
 const MESSAGES_PER_FRAME: u64 = 3;
@@ -74,7 +74,7 @@ fn wait_whole(scene: &mut Scene, path: &Path, plain: &[u8]) {
     scene.nodes.wait(&format!("a whole {path:?}"), |_| {
         let expanded = fs::File::open(path).and_then(zstd::decode_all);
         let is_whole = expanded.map_err(|error| error.to_string())? == plain;
-        is_whole.then_some(()).ok_or("other bytes".to_owned())
+        ensure(is_whole, "other bytes")
     });
 }
 
@@ -153,10 +153,7 @@ fn a_flipped_bit_costs_a_single_node_the_messages_of_one_frame() {
     scene.nodes.wait("a report of the damage", |nodes| {
         let _ = nodes.raw(0).poll("shop", "events", 0, 0, 100);
         let report = nodes.report(0)?.to_string();
-        report
-            .contains(plain_name(&file))
-            .then_some(())
-            .ok_or(report)
+        ensure(report.contains(plain_name(&file)), report)
     });
     scene.check_polls(0, PER_SEGMENT);
     scene.nodes.stop_all();

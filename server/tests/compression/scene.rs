@@ -2,14 +2,15 @@
 //! segments of messages that compress well.
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::PathBuf;
 
 use biplane_wire::Operation;
 use serde_json::{Value, json};
 
 use crate::support::Random;
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, Setup, success};
+use crate::support::files::entries;
 use crate::support::raw_client::send_body;
 
 /// The variable of the setting `partition.compress`.
@@ -75,10 +76,7 @@ impl Scene {
     }
 
     pub(super) fn create_topic(&mut self) {
-        let topic = json!({
-            "name": "events", "partitions_count": 1, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0, "options": { "segment_size": "1 MiB" },
-        });
+        let topic = topic_json("events", 1, json!({ "segment_size": "1 MiB" }));
         self.create("/streams/shop/topics", &topic);
     }
 
@@ -149,23 +147,10 @@ impl Scene {
             is_done.then_some(()).ok_or(format!("{found:?}"))
         });
     }
-
-    /// Waits until `node` reports a warning with this code, and returns its message.
-    pub(super) fn wait_warning(&mut self, node: usize, code: &str) -> String {
-        self.nodes.wait(code, |nodes| {
-            let warnings = &nodes.report(node)?["warnings"];
-            let mut all = warnings.as_array().into_iter().flatten();
-            let found = all.find(|warning| warning["code"] == code);
-            let message = found.and_then(|warning| warning["message"].as_str());
-            message.map(str::to_owned).ok_or(warnings.to_string())
-        })
-    }
 }
 
 fn files_in(folder: &std::path::Path, ending: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut files = Vec::from_iter(entries.map(|entry| entry.path()));
+    let mut files = entries(folder);
     files.retain(|path| path.to_string_lossy().ends_with(ending));
-    files.sort();
     files
 }

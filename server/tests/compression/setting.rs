@@ -9,7 +9,7 @@ use super::scene::{COMPRESS, PER_SEGMENT, Scene, payload};
 use crate::backup::site::{assert_says, ends_with};
 use crate::support::deployment::Setup;
 use crate::support::server::program_under_test;
-use crate::support::{PASSWORD, USER};
+use crate::support::{PASSWORD, USER, ensure};
 
 const LEVEL_MAX: &str = "BIPLANE_TEST_LEVEL_MAX";
 
@@ -22,12 +22,13 @@ fn a_node_that_is_held_at_level_4_compresses_nothing_says_why_and_shows_its_back
     nodes.set_all(LEVEL_MAX, "4");
     let mut scene = Scene::start(nodes);
     scene.send(3 * PER_SEGMENT + 1, payload);
-    assert_says(&scene.wait_warning(0, "compression_waits"), "is at level 4");
+    assert_says(
+        &scene.nodes.wait_warning(0, "compression_waits"),
+        "is at level 4",
+    );
     scene.nodes.wait("three waiting segments", |nodes| {
         let waiting = nodes.metric(0, WAITING)? as u64;
-        (waiting >> 20 == 3)
-            .then_some(())
-            .ok_or(waiting.to_string())
+        ensure(waiting >> 20 == 3, waiting.to_string())
     });
     scene.nodes.stop_all();
     assert!(scene.files(0, ".zst").is_empty());
@@ -56,10 +57,10 @@ fn a_cap_does_not_lower_the_level_of_a_compressed_folder_and_its_loss_costs_no_m
         scene.nodes.start_all();
         scene.nodes.wait_all_ready();
         scene.nodes.renew_token(0);
-        scene.wait_warning(0, code);
+        scene.nodes.wait_warning(0, code);
         scene.nodes.wait("the level", |nodes| {
             let found = nodes.metric(0, "biplane_feature_level")?;
-            (found == level).then_some(()).ok_or(found.to_string())
+            ensure(found == level, found.to_string())
         });
         scene.check_polls(0, 0);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use biplane_server::core::file_kinds::{FileKind, Role};
@@ -14,6 +14,7 @@ use crate::agreement::wait_reason;
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says, program, succeeds};
 use crate::backup::tail::create_topic;
 use crate::support::deployment::{Deployment, LOG_FILES, Setup};
+use crate::support::files::files_below;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 
 const PERSISTED: (&str, u32) = (TOPICS[0], 0);
@@ -38,22 +39,12 @@ fn filled(setup: Setup) -> Site {
 
 /// The sorted paths of the files below `folder`, relative to it. A node may be running there.
 fn list(folder: &Path) -> BTreeSet<String> {
-    let mut paths = BTreeSet::new();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
-        let name = entry.file_name().into_string().unwrap();
-        if entry.path().is_dir() {
-            let below = list(&entry.path());
-            paths.extend(below.iter().map(|path| format!("{name}/{path}")));
-        } else {
-            paths.insert(name);
-        }
-    }
-    paths
+    let relative = |path: &PathBuf| path.strip_prefix(folder).unwrap().display().to_string();
+    files_below(folder).iter().map(relative).collect()
 }
 
 fn try_send(client: &mut RawClient, topic: &str) -> Result<Vec<u8>, RawError> {
-    client.next_request();
-    client.write(
+    client.write_next(
         Operation::SendMessages,
         &send_body(STREAM, topic, 0, 0, b"x"),
     )

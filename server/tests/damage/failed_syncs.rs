@@ -4,9 +4,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::process::Command;
 
 use super::{COUNT, LIMIT, Scene, TOPICS};
+use crate::support::files::compile_library;
 use crate::support::web::WebRequest;
 use crate::support::{TestFolder, server, wait_until};
 
@@ -31,15 +31,7 @@ impl Faulty {
         for folder in ["armed", "fired"] {
             fs::create_dir(state.path().join(folder)).unwrap();
         }
-        let compiled = Command::new(std::env::var_os("CC").unwrap_or("cc".into()))
-            .args(["-shared", "-fPIC", "-Wall", "-pthread", "-o"])
-            .arg(state.path().join("library.so"))
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/damage/failed_syncs.c"
-            ))
-            .status();
-        assert!(compiled.expect("a C compiler").success());
+        compile_library("damage/failed_syncs.c", &state.path().join("library.so"));
         scene.cluster.nodes.kill(&[nodes - 1]);
         let mut this = Self {
             scene,
@@ -139,14 +131,7 @@ impl Faulty {
     }
 
     fn ask_as(&self, token: &str, (method, target): (&str, &str), body: &str) -> bool {
-        let request = WebRequest {
-            method,
-            target,
-            bearer: Some(token),
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, target, Some(token)).with_json(body);
         let answer = self.scene.cluster.send(0, &request);
         answer.is_ok_and(|answer| answer.status < 300)
     }

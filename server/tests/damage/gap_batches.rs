@@ -8,7 +8,7 @@ use biplane_wire::BatchHeader;
 
 use super::{BATCH, COUNT, LIMIT, Scene, TOPICS, flip};
 use crate::support::web_cluster::WebCluster;
-use crate::support::{PASSWORD, USER, server, wait_until};
+use crate::support::{ensure, server, wait_until};
 
 /// Bytes of a batch with one tiny message.
 const TINY_BATCH: usize = 256 + 48 + 1;
@@ -28,9 +28,10 @@ impl Scene {
     fn await_size(&self, node: usize, start: u64, size: usize) {
         wait_until("the size of a segment", LIMIT, || {
             let found = fs::metadata(self.segment(node, 0, start)).map(|file| file.len());
-            (found.as_ref().ok() == Some(&(size as u64)))
-                .then_some(())
-                .ok_or(format!("{found:?}"))
+            ensure(
+                found.as_ref().ok() == Some(&(size as u64)),
+                format!("{found:?}"),
+            )
         });
     }
 }
@@ -73,22 +74,9 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
     scene.forget_summaries(0);
     scene.start();
     wait_until("node 2 to lead", LIMIT, || {
-        let output = server::program()
-            .args([
-                "lead",
-                "2",
-                "--address",
-                &scene.cluster.address(0).to_string(),
-            ])
-            .envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)])
-            .env_remove("BIPLANE_TOKEN")
-            .output()
-            .unwrap();
-        output
-            .status
-            .success()
-            .then_some(())
-            .ok_or(format!("{output:?}"))
+        let mut lead = server::as_root(server::program(), scene.cluster.address(0), &["lead", "2"]);
+        let output = lead.output().unwrap();
+        ensure(output.status.success(), format!("{output:?}"))
     });
     // Some passes of the cleaner.
     thread::sleep(Duration::from_secs(3));

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{COUNT, LIMIT, Scene, TOPICS, flip};
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const OFFSET: &str = "offsets/consumers/1";
 
@@ -13,7 +13,7 @@ impl Scene {
         let root = self.cluster.root();
         wait_until(target, LIMIT, || {
             let answer = self.cluster.json(0, method, target, Some(&root), body);
-            (answer.status < 300).then_some(()).ok_or(answer.text())
+            ensure(answer.status < 300, answer.text())
         });
     }
 
@@ -21,9 +21,10 @@ impl Scene {
         let mut client = self.client(node);
         wait_until("the stored offset", LIMIT, || {
             let stored = client.consumer_offset("shop", topic, 0);
-            matches!(stored, Ok(it) if it == offset)
-                .then_some(())
-                .ok_or(format!("{stored:?}"))
+            ensure(
+                matches!(stored, Ok(it) if it == offset),
+                format!("{stored:?}"),
+            )
         });
     }
 
@@ -32,9 +33,7 @@ impl Scene {
         wait_until("a table with the offset", LIMIT, || {
             let table = fs::read(self.file(node, topic, "segments.table")).unwrap_or_default();
             let key = table.rchunks(8).nth(1);
-            (key == Some(&1_u64.to_le_bytes()))
-                .then_some(())
-                .ok_or(format!("{key:?}"))
+            ensure(key == Some(&1_u64.to_le_bytes()), format!("{key:?}"))
         });
     }
 
@@ -42,7 +41,7 @@ impl Scene {
         wait_until(words, LIMIT, || {
             let log = self.cluster.nodes.log(node);
             let is_warning = |line: &str| line.contains("WARN") && line.contains(words);
-            log.lines().any(is_warning).then_some(()).ok_or(log)
+            ensure(log.lines().any(is_warning), log)
         });
     }
 }
@@ -114,7 +113,7 @@ fn a_bad_bit_in_the_checkpoints_of_all_killed_nodes_is_reported_and_takes_nothin
         wait_until("a recorded checkpoint", LIMIT, || {
             let end = fs::read(scene.file(node, 0, "segments.end")).unwrap();
             let has_op = end.windows(8).any(|word| word == b"biplchk1");
-            has_op.then_some(()).ok_or(String::new())
+            ensure(has_op, String::new())
         });
     }
     scene.cluster.nodes.kill_all();

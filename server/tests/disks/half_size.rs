@@ -12,9 +12,11 @@ use serde_json::json;
 use super::images::Image;
 use crate::backup::site::{STREAM, Site};
 use crate::faults::full_disks::SmallDisk;
-use crate::support::Random;
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, Setup};
+use crate::support::files::entries;
 use crate::support::raw_client::send_body;
+use crate::support::{Random, ensure};
 
 const TOPIC: &str = "events";
 const SMALL: usize = 2;
@@ -65,11 +67,11 @@ impl Cluster {
         });
         site.start();
         site.call("POST", "/streams", json!({ "name": STREAM }));
-        let topic = json!({
-            "name": TOPIC, "partitions_count": PARTITIONS, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0,
-            "options": { "segment_size": format!("{SEGMENT_MIB} MiB") },
-        });
+        let topic = topic_json(
+            TOPIC,
+            PARTITIONS,
+            json!({ "segment_size": format!("{SEGMENT_MIB} MiB") }),
+        );
         site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
         site.cluster.wait_all_ready();
         site.cluster.stop(&[SMALL]);
@@ -130,9 +132,7 @@ impl Cluster {
         self.site.cluster.wait("compressed segments", |_| {
             let each = (0..PARTITIONS).map(|partition| compressed(&root, partition).len());
             let found: usize = each.sum();
-            (found >= count)
-                .then_some(())
-                .ok_or(format!("{found} of {count}"))
+            ensure(found >= count, format!("{found} of {count}"))
         });
     }
 
@@ -175,10 +175,8 @@ fn messages() -> impl Iterator<Item = (u32, u64)> {
 /// Returns the compressed segments of a partition, staged or not.
 fn compressed(root: &Path, partition: u32) -> Vec<PathBuf> {
     let folder = root.join(format!("streams/0/topics/0/partitions/{partition}"));
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut files = Vec::from_iter(entries.map(|entry| entry.path()));
+    let mut files = entries(&folder);
     files.retain(|path| path.extension().is_some_and(|it| it == "zst"));
-    files.sort();
     files
 }
 
@@ -262,11 +260,11 @@ fn follow_persisted_topic(before: impl Fn(&Deployment, u64)) {
     const MESSAGES: u64 = 96;
     let mut it = Cluster::empty(Kind::Tmpfs);
     it.start();
-    let topic = json!({
-        "name": PERSISTED, "partitions_count": PARTITIONS, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0,
-        "options": { "segment_size": "1 MiB", "durability": "persisted" },
-    });
+    let topic = topic_json(
+        PERSISTED,
+        PARTITIONS,
+        json!({ "segment_size": "1 MiB", "durability": "persisted" }),
+    );
     let topics = format!("/streams/{STREAM}/topics");
     it.site.call("POST", &topics, topic);
     it.site.cluster.wait_all_ready();

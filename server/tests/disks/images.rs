@@ -12,8 +12,11 @@ use serde_json::json;
 use super::{PLACE, impatient, send_until_held};
 use crate::agreement::{one_leader_among, wait_reason};
 use crate::backup::site::{STREAM, Site};
+use crate::support::bodies::topic_json;
 use crate::support::deployment::{Deployment, LIMIT};
+use crate::support::ensure;
 use crate::support::raw_client::{RawError, send_body};
+use crate::support::web::{self, WebRequest};
 
 pub(super) const KINDS: [&str; 2] = ["ext4", "xfs"];
 
@@ -167,11 +170,7 @@ fn a_primary_whose_file_system_or_device_hangs_is_replaced() {
                     .get(*node, "/health/primary", None)
                     .is_ok_and(|answer| answer.status == 200)
             };
-            others
-                .iter()
-                .any(leads)
-                .then_some(())
-                .ok_or(kind.to_owned())
+            ensure(others.iter().any(leads), kind.to_owned())
         });
         images[frozen].freeze(layer, false);
         site.cluster.wait_all_ready();
@@ -226,11 +225,7 @@ fn what_a_shared_sync_has_saved_survives_a_power_cut() {
     const PARTITIONS: u32 = 300;
     for kind in KINDS {
         let (mut site, images) = on_images(kind, 1, "1h");
-        let topic = json!({
-            "name": "many", "partitions_count": PARTITIONS, "compression_algorithm": "none",
-            "message_expiry": 0, "max_topic_size": 0,
-            "options": { "durability": "replicated" },
-        });
+        let topic = topic_json("many", PARTITIONS, json!({ "durability": "replicated" }));
         site.post_topic(&topic);
         (0..PARTITIONS).for_each(|partition| site.send(("many", partition), 1, 100));
         let content = site.content(0);
@@ -254,15 +249,8 @@ fn a_node_without_inodes_answers_every_store_and_stops_cleanly() {
     let target = format!("/streams/{STREAM}/topics/{}/consumer-offsets", PLACE.0);
     for consumer in 0..40 {
         let offset = json!({ "consumer_id": consumer, "partition_id": 0, "offset": 0 }).to_string();
-        let request = crate::support::web::WebRequest {
-            method: "PUT",
-            target: &target,
-            bearer: Some(&token),
-            content_type: Some("application/json"),
-            body: Some(offset.as_bytes()),
-            ..Default::default()
-        };
-        let answer = crate::support::web::send(site.cluster.ports(0).http.address, &request);
+        let request = WebRequest::new("PUT", &target, Some(&token)).with_json(&offset);
+        let answer = web::send(site.cluster.ports(0).http.address, &request);
         let status = answer.expect("an answer").status;
         assert!([204, 503].contains(&status), "{status}");
         if status == 503 {
@@ -278,11 +266,7 @@ fn a_node_without_inodes_answers_every_store_and_stops_cleanly() {
 fn a_single_node_refuses_the_send_that_its_btrfs_volume_cannot_hold() {
     let (mut site, _images) = on_images("btrfs", 1, "5s");
     // Its segments are large, so none is synced for being full.
-    let topic = json!({
-        "name": "large", "partitions_count": 1, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0,
-        "options": { "durability": "replicated" },
-    });
+    let topic = topic_json("large", 1, json!({ "durability": "replicated" }));
     site.post_topic(&topic);
     site.send(("large", 0), 1, 10);
     let mut client = site.cluster.raw(0);
@@ -291,8 +275,7 @@ fn a_single_node_refuses_the_send_that_its_btrfs_volume_cannot_hold() {
     let refused = ErrorCode::TransientNotAccepted.as_u32();
     let mut megabytes = 0;
     while !site.cluster.log(0).contains("disk_full") {
-        client.next_request();
-        match client.write(Operation::SendMessages, &body) {
+        match client.write_next(Operation::SendMessages, &body) {
             Ok(_) => megabytes += 1,
             Err(RawError::Status(code)) if code == refused => {}
             Err(error) => panic!("after {megabytes} MiB: {error}"),

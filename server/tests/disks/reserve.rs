@@ -14,9 +14,10 @@ use serde_json::json;
 use crate::backup::site::{STREAM, Site, TOPICS};
 use crate::backup::tail::create_topic;
 use crate::faults::full_disks::SmallDisk;
+use crate::support::bodies::retention_json;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawError, send_body};
-use crate::support::segments;
+use crate::support::{ensure, segments};
 
 struct Cluster {
     site: Site,
@@ -70,9 +71,7 @@ impl Cluster {
         crate::support::wait_until("the flushes", Duration::from_secs(30), || {
             let of_disk = |disk: &SmallDisk| bytes_below(disk.file(folder).as_ref(), ".log");
             let least = self.disks.iter().map(of_disk).min().expect("three disks");
-            (least >= bytes)
-                .then_some(())
-                .ok_or(format!("{least} bytes"))
+            ensure(least >= bytes, format!("{least} bytes"))
         });
     }
 
@@ -105,10 +104,9 @@ impl Cluster {
         let uncertain = ErrorCode::TransientNotCommitted.as_u32();
         let mut nodes = (0..3).cycle();
         self.site.cluster.wait("a purge", |cluster| {
-            let purged = cluster.login(nodes.next().unwrap()).and_then(|mut client| {
-                client.next_request();
-                client.write(Operation::PurgeTopic, &request.encode())
-            });
+            let purged = cluster
+                .login(nodes.next().unwrap())
+                .and_then(|mut client| client.write_next(Operation::PurgeTopic, &request.encode()));
             let is_late = matches!(purged, Err(RawError::Rejected(code)) if code == uncertain);
             assert!(!is_late, "the purge has status 57");
             purged.map_err(|error| error.to_string())
@@ -205,10 +203,7 @@ fn frees_full_disks(removal: Removal) {
                 Removal::Purge => it.purge(id),
                 Removal::Deletion => drop(it.site.call("DELETE", &target, json!({}))),
                 Removal::Retention => {
-                    let changed = json!({
-                        "name": topic, "compression_algorithm": "none",
-                        "message_expiry": 1_000_000, "max_topic_size": 0,
-                    });
+                    let changed = retention_json(topic, 1_000_000, 0);
                     it.site.call("PUT", &target, changed);
                 }
             }
@@ -220,7 +215,7 @@ fn frees_full_disks(removal: Removal) {
             let limit = Duration::from_secs(30);
             crate::support::wait_until("the space of the topic", limit, || {
                 let left = it.bytes(&target[1..], ending);
-                (left == 0).then_some(()).ok_or(format!("{left} bytes"))
+                ensure(left == 0, format!("{left} bytes"))
             });
             for disk in it.disks.iter().filter(|_| has_neighbour) {
                 fs::remove_file(disk.file("filler")).unwrap();

@@ -63,9 +63,7 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
     let mut setup = Setup::new(3);
     setup.timers = "";
     site.cluster = Deployment::new(setup);
-    for (name, value) in shim.variables() {
-        site.cluster.set_all(name, &value);
-    }
+    site.cluster.preload_all(&shim.variables());
     site.cluster.set_all("SHIM_SYNCFS", "missing");
     site.start();
     site.call("POST", "/streams", json!({ "name": STREAM }));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use biplane_wire::request::{
-    CreateStream, CreateTopic, GetConsumerOffset, PollMessages, StoreConsumerOffset, TopicRequest,
+    CreateTopic, GetConsumerOffset, PollMessages, StoreConsumerOffset, TopicRequest,
 };
 use biplane_wire::response::SendConfirmations;
 use biplane_wire::{
@@ -17,6 +17,7 @@ use biplane_wire::{
 
 use super::record::{self, NEXT_COUNT, Record, Source, TopicPartition};
 use crate::support::Credential;
+use crate::support::bodies::{named, stream_body};
 use crate::support::deployment::Deployment;
 use crate::support::polled::{Fields, RawMessage, RawPolled};
 use crate::support::raw_client::{RawClient, RawError, send_body};
@@ -39,10 +40,6 @@ pub(crate) struct Client {
     connections: Vec<Option<(RawClient, u64)>>,
     /// The node of the next call.
     pub(crate) node: usize,
-}
-
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).expect("a name")
 }
 
 fn consumer(id: u32) -> Consumer<'static> {
@@ -116,12 +113,8 @@ impl Client {
     }
 
     pub(crate) fn create_stream(&mut self) -> Result<(), RawError> {
-        let request = CreateStream {
-            name: Name::new(STREAM).expect("a name"),
-            options: Options::EMPTY,
-        };
         let done = ErrorCode::StreamNameAlreadyExists;
-        self.change(Operation::CreateStream, &request.encode(), Some(done))
+        self.change(Operation::CreateStream, &stream_body(STREAM), Some(done))
     }
 
     /// Creates a topic with the policy of its name.

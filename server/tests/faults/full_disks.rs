@@ -14,7 +14,7 @@ use super::record::TopicPartition;
 use super::site::Site;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::RawError;
-use crate::support::server;
+use crate::support::{ensure, server};
 
 const PLACE: TopicPartition = TopicPartition {
     topic: "replicated",
@@ -167,7 +167,7 @@ fn a_node_starts_on_a_full_disk_with_and_without_its_reserve() {
             it.cluster.start_by(0, disk.server(), &[]);
             it.cluster.wait("the reason disk_full", |cluster| {
                 let text = cluster.get(0, "/health/ready", None)?.text();
-                text.contains("disk_full").then_some(()).ok_or(text)
+                ensure(text.contains("disk_full"), text)
             });
             if has_reserve {
                 it.wait_held(&[0]);
@@ -211,8 +211,6 @@ fn an_upgrade_on_a_full_disk_leaves_the_reserve_to_the_operator() {
     assert_eq!(named(), 0);
     fs::remove_file(disk.file("filler")).unwrap();
     site.cluster.wait("all owners", |_| {
-        (named() == PARTITIONS as usize)
-            .then_some(())
-            .ok_or(named().to_string())
+        ensure(named() == PARTITIONS as usize, named().to_string())
     });
 }

@@ -1,7 +1,6 @@
 //! Short sequences of ordinary events on three nodes, in which a replica must know its place in the
 //! log. Node 0 leads at the beginning of each.
 
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::load::Load;
 use super::record::TOPICS;
 use super::site::Site;
 use crate::support::deployment::Setup;
+use crate::support::files::copy_directory;
 
 const RING: &str = "IGGY_PARTITION_EVICTED_RING_CAPACITY";
 /// Several times what a backup takes to learn of a commit and to write it.
@@ -136,8 +136,7 @@ fn restore_snapshots(order: [usize; 3]) {
         thread::sleep(FLUSH);
         it.cluster.signal(node, Signal::STOP);
         let (from, to) = (it.cluster.data(node), copy(&it, node));
-        let copied = Command::new("cp").arg("-a").args([from, to]).status();
-        assert!(copied.expect("cp runs").success(), "cp -a");
+        copy_directory(&from, &to);
         it.cluster.signal(node, Signal::CONT);
     }
     it.cluster.kill(&order);

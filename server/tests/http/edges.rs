@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
 use crate::support::web::{WebRequest, raw, send};
 use crate::support::web_cluster::WebCluster;
+use crate::support::{ensure, wait_until};
 
 const TOPIC: &str = r#"{"name":"t","partitions_count":3,"compression_algorithm":"none",
     "message_expiry":0,"max_topic_size":0,"options":{"durability":"persisted"}}"#;
@@ -140,14 +140,7 @@ fn limits_are_kept_and_said() {
     let root = cluster.root();
     let target = "/streams";
     let large = vec![b'x'; 2_000_001];
-    let request = WebRequest {
-        method: "POST",
-        target,
-        bearer: Some(&root),
-        content_type: Some("application/json"),
-        body: Some(&large),
-        ..WebRequest::default()
-    };
+    let request = WebRequest::new("POST", target, Some(&root)).with_json(&large);
     let answer = send(cluster.address(0), &request).expect("an answer");
     assert_eq!(answer.status, 413);
     assert_eq!(answer.header("connection"), Some("close"));
@@ -307,7 +300,7 @@ fn a_follower_hands_on_what_is_not_its_own() {
         Duration::from_secs(20),
         || {
             let answer = cluster.get(primary, "/streams/x", Some(&root))?;
-            (answer.status == 200).then_some(()).ok_or(answer.text())
+            ensure(answer.status == 200, answer.text())
         },
     );
 }
@@ -391,9 +384,7 @@ fn a_scrape_of_many_partitions_is_quick_and_small() {
     wait_until("every partition to work", Duration::from_secs(400), || {
         let page = cluster.get(0, "/metrics", Some(&root))?.text();
         let found = groups(&page);
-        (found == Some(1000 * topics))
-            .then_some(())
-            .ok_or(format!("{found:?}"))
+        ensure(found == Some(1000 * topics), format!("{found:?}"))
     });
     let mut took: Vec<Duration> = (0..5)
         .map(|_| {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::mock::{Mock, Response};
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::wait_until;
 use crate::support::web::WebRequest;
 use crate::support::web_cluster::WebCluster;
+use crate::support::{ensure, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -29,7 +29,7 @@ fn count(mock: &Mock, path: &str, part: impl AsRef<[u8]>) -> usize {
 fn wait_for(mock: &Mock, path: &str, part: &str, times: usize) {
     wait_until(&format!("{part} at {path}"), LIMIT, || {
         let seen = count(mock, path, part);
-        (seen >= times).then_some(()).ok_or(format!("{seen} times"))
+        ensure(seen >= times, format!("{seen} times"))
     });
 }
 
@@ -164,9 +164,7 @@ fn each_collector_is_reached_through_the_proxy_of_its_scheme() {
     let targets = ["http://logs.invalid/", "traces.invalid:443"];
     wait_until("a request at each proxy", LIMIT, || {
         let seen = [&plain, &secure].map(|proxy| targets.map(|it| !proxy.requests(it).is_empty()));
-        (seen == [[true, false], [false, true]])
-            .then_some(())
-            .ok_or(format!("{seen:?}"))
+        ensure(seen == [[true, false], [false, true]], format!("{seen:?}"))
     });
     node.hang_up(0);
 }

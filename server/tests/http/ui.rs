@@ -7,7 +7,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::support::deployment::{Deployment, LIMIT, Listener, Setup};
 use crate::support::web::{WebAnswer, WebRequest, send};
-use crate::support::{Random, TestFolder, wait_until};
+use crate::support::{Random, TestFolder, ensure, wait_until};
 
 struct Node(Deployment);
 
@@ -23,11 +23,7 @@ impl Node {
     }
 
     fn send(&self, method: &str, target: &str) -> Result<WebAnswer, String> {
-        let request = WebRequest {
-            method,
-            target,
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, target, None);
         send(self.0.ports(0).http.address, &request)
     }
 
@@ -132,8 +128,6 @@ fn without_a_folder_the_node_boots_and_warns() {
     assert_eq!(node.get("/ui").status, 404);
     wait_until("the warning", LIMIT, || {
         let log = node.0.log(0);
-        log.contains("set http.web_ui_path")
-            .then_some(())
-            .ok_or(log)
+        ensure(log.contains("set http.web_ui_path"), log)
     });
 }

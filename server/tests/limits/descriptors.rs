@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use super::link::Door;
 use super::nodes::{Node, STREAM, Start, WAIT};
 use crate::support::raw_client::send_body;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 fn idle(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     (0..count)
@@ -122,9 +122,7 @@ fn storage_borrows_the_descriptors_of_clients_and_gives_them_back() {
     };
     wait_until("borrowed descriptors", WAIT, || {
         let files = files_after_sends();
-        (files > OWN_FILES + 32)
-            .then_some(())
-            .ok_or(files.to_string())
+        ensure(files > OWN_FILES + 32, files.to_string())
     });
     let most = node.limit("connections", "");
     assert_eq!(most, 134);
@@ -132,7 +130,7 @@ fn storage_borrows_the_descriptors_of_clients_and_gives_them_back() {
     node.wait_for("connections", "_used", most);
     wait_until("their return", WAIT, || {
         let files = files_after_sends();
-        (files <= OWN_FILES).then_some(()).ok_or(files.to_string())
+        ensure(files <= OWN_FILES, files.to_string())
     });
     assert_eq!(node.reached("descriptors"), 0);
 }
@@ -158,7 +156,7 @@ fn slow_requests_cannot_fill_the_http_connections() {
             .for_each(|it| _ = it.write_all(head.as_bytes()));
         uploads.extend(more);
         let status = node.try_ask("GET", "/streams", "")?.status;
-        (status == 503).then_some(()).ok_or(status.to_string())
+        ensure(status == 503, status.to_string())
     });
     for route in ["/ping", "/health/ready"] {
         assert_eq!(node.ask("GET", route, "").status, 200);
@@ -185,7 +183,7 @@ fn a_shortage_of_descriptors_is_waited_out() {
             .deployment
             .log(0)
             .contains("no file descriptor is free");
-        is_logged.then_some(()).ok_or("not logged".to_owned())
+        ensure(is_logged, "not logged")
     });
     prlimit(Some(pid), Resource::Nofile, limit(own.maximum)).unwrap();
     if client.status() != 0 {

@@ -12,7 +12,7 @@ use super::link::{Door, Link};
 use super::nodes::{Node, Nodes, STREAM, Start, WAIT};
 use crate::support::polled::RawPolled;
 use crate::support::raw_client::RawClient;
-use crate::support::{wait_until, web};
+use crate::support::{ensure, wait_until, web};
 
 const MESSAGE_BYTES: usize = 600_000;
 /// More sends than the turns that the loop needs to pass a request and its reply on.
@@ -39,9 +39,7 @@ fn sends_pass(producer: &mut Link, socket: &TcpStream) -> Result<(), String> {
     socket.set_nonblocking(true).unwrap();
     let is_unanswered = socket.peek(&mut [0]).is_err();
     socket.set_nonblocking(false).unwrap();
-    is_unanswered
-        .then_some(())
-        .ok_or("the large reply came first".to_owned())
+    ensure(is_unanswered, "the large reply came first")
 }
 
 fn begin_http_poll(node: &Node, count: usize) -> TcpStream {

@@ -5,16 +5,14 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_tungstenite::tungstenite;
-use biplane_wire::request::PollMessages;
 use biplane_wire::{
-    ClientCode, ClientId, Codec as _, Command, Consumer, ConsumerKind, HEADER_SIZE, Identifier,
-    Message, Operation, OptionalPartition, PollingKind, PollingStrategy, ProtocolVersion,
-    ReplyHeader, RequestHeader, RequestNumber,
+    ClientCode, ClientId, Command, HEADER_SIZE, Message, Operation, ProtocolVersion, ReplyHeader,
+    RequestHeader, RequestNumber,
 };
 
 use super::nodes::{Node, Nodes, STREAM, Start, WAIT};
 use crate::support::polled::RawPolled;
-use crate::support::raw_client::send_body;
+use crate::support::raw_client::{poll_body, send_body};
 use crate::support::web_tls::Certificate;
 use crate::support::{PASSWORD, TestFolder, USER};
 
@@ -246,22 +244,8 @@ impl Link {
 
     /// Asks for all messages of partition 0.
     pub(crate) fn post_poll(&mut self, topic: &str) {
-        let poll = PollMessages {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(1),
-            },
-            stream: Identifier::named(STREAM).unwrap(),
-            topic: Identifier::named(topic).unwrap(),
-            partition: OptionalPartition(Some(0)),
-            strategy: PollingStrategy {
-                kind: PollingKind::Offset,
-                value: 0,
-            },
-            count: u32::MAX,
-            auto_commit: false,
-        };
-        self.post(ClientCode::PollMessages, &poll.encode());
+        let poll = poll_body(STREAM, topic, 0, 0, u32::MAX);
+        self.post(ClientCode::PollMessages, &poll);
     }
 
     /// How many messages a poll returns; tries again while the node says so.

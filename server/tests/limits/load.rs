@@ -17,7 +17,7 @@ use rustix::process::{Signal, kill_process};
 use super::nodes::{MIB, Node, STREAM, Start, WAIT};
 use crate::support::polled::RawMessage;
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const TOPIC: &str = "load";
 const BATCH_BYTES: usize = 1_000_000;
@@ -301,9 +301,7 @@ impl Run<'_> {
                 2 * WAIT,
                 || {
                     let found = self.ask(&mut client, id, last).first().map(|it| it.offset);
-                    (found == Some(last))
-                        .then_some(())
-                        .ok_or(format!("{found:?}"))
+                    ensure(found == Some(last), format!("{found:?}"))
                 },
             );
         }

@@ -9,7 +9,7 @@ use super::nodes::{MIB, Node, Start, WAIT};
 use super::output::log_lines;
 use crate::faults::full_disks::SmallDisk;
 use crate::support::deployment::{Deployment, LOG_FILES, Setup};
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const NAME: &str = "iggy-server.log";
 const WARNING: &str = r#"biplane_warnings{warning="log_files_large"}"#;
@@ -31,7 +31,7 @@ fn wait_lines(file: &Path, count: usize) {
     wait_until("the lines in the log file", WAIT, || {
         let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
         let found = text.matches("dropped a client frame").count();
-        (found == count).then_some(()).ok_or(found.to_string())
+        ensure(found == count, found.to_string())
     });
 }
 
@@ -138,9 +138,7 @@ fn files_that_fill_a_volume_are_named_and_deleting_them_frees_it() {
     nodes.wait("status to name the files", |nodes| {
         let told = String::from_utf8_lossy(&nodes.status(0).stdout).into_owned();
         let is_named = told.contains("(disk_full)") && told.contains(&named);
-        (is_named && nodes.log(0).contains(&named))
-            .then_some(())
-            .ok_or(told)
+        ensure(is_named && nodes.log(0).contains(&named), told)
     });
     assert_eq!(nodes.metric(0, WARNING), Ok(1.0));
 

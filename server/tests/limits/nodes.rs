@@ -113,14 +113,7 @@ impl Node {
         target: &str,
         body: &str,
     ) -> Result<WebAnswer, String> {
-        let request = WebRequest {
-            method,
-            target,
-            bearer: Some(&self.token),
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, target, Some(&self.token)).with_json(body);
         send(self.http, &request)
     }
 

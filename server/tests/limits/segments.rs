@@ -6,14 +6,12 @@ use serde_json::{Value, json};
 
 use super::link::Door;
 use super::nodes::{MIB, Node, Start, WAIT};
+use crate::support::bodies::topic_json;
 use crate::support::wait_until;
 
 fn create(node: &Node, name: &str, partitions: u32, mut options: Value) {
     options["segment_size"] = "1 MiB".into();
-    let topic = json!({
-        "name": name, "partitions_count": partitions, "compression_algorithm": "none",
-        "message_expiry": 0, "max_topic_size": 0, "options": options,
-    });
+    let topic = topic_json(name, partitions, options);
     node.ask("POST", "/streams/s/topics", &topic.to_string());
 }
 

@@ -4,13 +4,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use iggy::prelude::{AutoLogin, Client, Credentials, IggyClient, IggyClientBuilder, StreamClient};
+use iggy::prelude::{AutoLogin, Client, Credentials, IggyClient, IggyClientBuilder};
 use tokio::time::{sleep, timeout};
 
 use super::nodes::prepared;
 use super::tls::Files;
 use crate::support::messages::Plan;
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{create_stream_with, named, poll_all};
 use crate::support::{PASSWORD, USER};
 
 const LIMIT: Duration = Duration::from_secs(10);
@@ -71,10 +71,7 @@ async fn the_official_client_works_over_tls_and_refuses_a_foreign_certificate() 
         nodes.start(0);
         let address: SocketAddr = (Ipv4Addr::LOCALHOST, nodes.address(0).port()).into();
         let client = connected(address, ca).await;
-        client.create_stream("tls").await.expect("a stream");
-        create_topic(&client, "tls", "topic", 1)
-            .await
-            .expect("a topic");
+        create_stream_with(&client, "tls", "topic", 1).await;
         let plan = Plan {
             seed: 7,
             payload_max: 200_000,

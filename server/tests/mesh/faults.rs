@@ -12,7 +12,7 @@ use crate::support::messages::Plan;
 use crate::support::producers::Producers;
 use crate::support::sdk::{Application, prepare_load};
 use crate::support::ways::{Entry, Transport};
-use crate::support::{Random, seed, wait_until};
+use crate::support::{Random, ensure, seed, wait_until};
 
 /// Well above what an election takes with the timers of a test, on a busy machine.
 const BACK_LIMIT: Duration = Duration::from_secs(30);
@@ -35,9 +35,7 @@ fn sole_primary(nodes: &mut Deployment) -> usize {
     nodes.wait_all_ready();
     nodes.wait("one primary of all groups", |nodes| {
         let elsewhere = nodes.metric(0, "biplane_partition_groups_led_elsewhere")?;
-        (elsewhere == 0.0)
-            .then_some(())
-            .ok_or(elsewhere.to_string())
+        ensure(elsewhere == 0.0, elsewhere.to_string())
     });
     nodes.primary()
 }

@@ -6,7 +6,7 @@ use std::process::Output;
 
 use super::nodes::{SECRET, auth};
 use crate::support::deployment::{Deployment, Setup};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{assert_ends, text};
 use crate::support::{PASSWORD, USER, server};
 
 const TLS: &str = "[cluster.tls]\nenabled = true\nself_signed = true\n";
@@ -31,12 +31,6 @@ fn configure_all(nodes: &Deployment, sections: &str) {
 fn may_stop(nodes: &Deployment, node: usize) -> Output {
     let mut command = nodes.may_stop(node);
     command.args(["--timeout", "2m"]).output().unwrap()
-}
-
-fn assert_ends(output: &Output, code: i32, words: &str) {
-    let said = text(output);
-    let is_expected = output.status.code() == Some(code) && said.contains(words);
-    assert!(is_expected, "{code}, {words}: {output:?}");
 }
 
 fn restart(nodes: &mut Deployment, node: usize) {

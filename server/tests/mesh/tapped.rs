@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use biplane_wire::request::{CreateStream, CreateTopic};
+use biplane_wire::request::CreateTopic;
 use biplane_wire::{Codec as _, ErrorCode, Identifier, Name, Operation, Options};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::nodes::{SECRET, auth, primary_named_by, setup};
+use crate::support::bodies::stream_body;
 use crate::support::deployment::Deployment;
 use crate::support::ports::ClaimedPort;
 use crate::support::proxy::{Proxy, Recording};
@@ -137,11 +138,7 @@ pub(super) fn tap_all_pairs(nodes: &Deployment) -> Vec<Tap> {
 fn replicate_and_fail_over(nodes: &mut Deployment, taps: &[Tap]) {
     nodes.start_all();
     nodes.wait_serving();
-    let stream = CreateStream {
-        name: Name::new(NAME).expect("a name"),
-        options: Options::EMPTY,
-    };
-    write(nodes, Operation::CreateStream, &stream.encode());
+    write(nodes, Operation::CreateStream, &stream_body(NAME));
     let topic = CreateTopic {
         stream: Identifier::named(NAME).expect("a name"),
         partitions: 1,

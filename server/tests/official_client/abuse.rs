@@ -2,7 +2,7 @@
 //! mutilated, on every node. The nodes stay up, and other clients are served as before.
 
 use biplane_wire::request::{
-    ChangePassword, CreateConsumerGroup, CreatePersonalAccessToken, CreateStream, CreateTopic,
+    ChangePassword, CreateConsumerGroup, CreatePersonalAccessToken, CreateTopic,
     DeletePersonalAccessToken, DeleteSegments, DescribeOptions, GetClient, GetConsumerOffset,
     OptionScope, PartitionsRequest, PollMessages, StoreConsumerOffset, StreamRequest, TopicRequest,
     UserRequest,
@@ -12,11 +12,12 @@ use biplane_wire::{
     Name, Operation, OptionalPartition, Options, Partitioning, PollingKind, PollingStrategy,
     SendMessages, SendMetadata, Text8,
 };
-use iggy::prelude::{IggyMessage, MessageClient, StreamClient};
+use iggy::prelude::{IggyMessage, MessageClient};
 
+use crate::support::bodies::stream_body;
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{create_stream_with, named, poll_all};
 use crate::support::ways::{self, Transport};
 use crate::support::{Random, seed};
 
@@ -189,14 +190,7 @@ fn corpus() -> Vec<Valid> {
         (ClientCode::DeleteConsumerOffset, store),
         (ClientCode::GetStream, StreamRequest { stream }.encode()),
         (ClientCode::GetStreams, vec![]),
-        (
-            ClientCode::CreateStream,
-            CreateStream {
-                name: name("another"),
-                options: Options::EMPTY,
-            }
-            .encode(),
-        ),
+        (ClientCode::CreateStream, stream_body("another")),
         (
             ClientCode::DeleteStream,
             StreamRequest {
@@ -347,10 +341,7 @@ async fn mutilated_requests(mut cluster: Cluster) {
         .await
         .expect("the client connects");
     for stream in [STREAM, "quiet"] {
-        client.create_stream(stream).await.expect("create stream");
-        create_topic(&client, stream, TOPIC, 2)
-            .await
-            .expect("create topic");
+        create_stream_with(&client, stream, TOPIC, 2).await;
     }
     let corpus = corpus();
     let (mut sent, mut answered, mut logins) = (0, 0, 0);

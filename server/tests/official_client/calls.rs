@@ -15,7 +15,7 @@ use iggy::prelude::{
 
 use crate::support::cluster::Cluster;
 use crate::support::deployment::{Deployment, Listener, Setup};
-use crate::support::sdk::{self, create_topic, named};
+use crate::support::sdk::{self, create_topic, named, poll_next};
 use crate::support::ways::{self, Entry, Transport};
 use crate::support::{PASSWORD, USER};
 
@@ -211,18 +211,7 @@ async fn messages_and_offsets(client: &IggyClient) {
         seen,
         [vec![0, 1, 2], vec![8, 9], vec![6, 7, 8, 9], vec![0, 1]]
     );
-    let polled = client
-        .poll_messages(
-            &stream,
-            &topic,
-            Some(0),
-            &consumer,
-            &PollingStrategy::next(),
-            4,
-            true,
-        )
-        .await
-        .expect("poll messages");
+    let polled = poll_next(client, (&stream, &topic, 0), &consumer, 4, true).await;
     assert_eq!(polled.messages.len(), 4);
     let stored = || client.get_consumer_offset(&consumer, &stream, &topic, Some(0));
     assert_eq!(

@@ -12,13 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::EvictionReason;
-use iggy::prelude::{
-    IggyClient, IggyMessage, MessageClient, Partitioning, PollingStrategy, StreamClient,
-};
+use iggy::prelude::{IggyClient, IggyMessage, MessageClient, Partitioning, PollingStrategy};
 
 use crate::support::cluster::Cluster;
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{self, connect, create_topic, named};
+use crate::support::sdk::{self, connect, create_stream_with, named};
 
 /// Memory the crowd may cost a node, in bytes, besides so much for each idle connection.
 const MEMORY_MAX: u64 = 400 << 20;
@@ -115,10 +113,7 @@ async fn a_crowd_does_not_keep_a_client_from_working() {
     let primary = cluster.primary();
     let address = cluster.address(primary);
     let client = connect(address).await.expect("a client");
-    client.create_stream("crowd").await.expect("a stream");
-    create_topic(&client, "crowd", "topic", 1)
-        .await
-        .expect("a topic");
+    create_stream_with(&client, "crowd", "topic", 1).await;
     work(&client).await;
     let memory_before = cluster.memory(primary);
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use iggy::prelude::{
     ClusterClient, ClusterNodeRole, Consumer, ConsumerOffsetClient, Identifier, IggyClient,
-    IggyMessage, MessageClient, Partitioning, PollingStrategy, StreamClient, TopicClient,
+    IggyMessage, MessageClient, Partitioning, StreamClient, TopicClient,
 };
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::messages::Plan;
-use crate::support::sdk::{self, create_topic, named, poll_all};
+use crate::support::sdk::{self, create_topic, named, poll_all, poll_next};
 use crate::support::ways::{self, Entry, Transport};
 use crate::support::{Random, seed};
 
@@ -349,18 +349,7 @@ async fn stored_offsets(cluster: Cluster) {
     for first in [0, 10, 20] {
         // A fresh client each time: what it knows of the position comes from the cluster.
         let reader = client_of(&cluster, first as usize / 10).await;
-        let polled = reader
-            .poll_messages(
-                &stream,
-                &topic,
-                Some(2),
-                &consumer,
-                &PollingStrategy::next(),
-                10,
-                true,
-            )
-            .await
-            .expect("the poll is answered");
+        let polled = poll_next(&reader, (&stream, &topic, 2), &consumer, 10, true).await;
         let offsets: Vec<u64> = polled
             .messages
             .iter()
@@ -381,17 +370,6 @@ async fn stored_offsets(cluster: Cluster) {
         .store_consumer_offset(&consumer, &stream, &topic, Some(2), 4)
         .await
         .expect("an offset can be stored by hand");
-    let polled = client
-        .poll_messages(
-            &stream,
-            &topic,
-            Some(2),
-            &consumer,
-            &PollingStrategy::next(),
-            1,
-            false,
-        )
-        .await
-        .expect("the poll is answered");
+    let polled = poll_next(&client, (&stream, &topic, 2), &consumer, 1, false).await;
     assert_eq!(polled.messages[0].header.offset, 5);
 }

@@ -5,12 +5,12 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use iggy::prelude::{Client, MessageClient, Partitioning, StreamClient};
+use iggy::prelude::{Client, MessageClient, Partitioning};
 
 use crate::support::dev_cluster::{DevCluster, STOP_LIMIT, processes_with, refusal, text};
 use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
-use crate::support::sdk::{connect, create_topic, named, poll_all};
+use crate::support::sdk::{connect, create_stream_with, named, poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::{TestFolder, seed, wait_until};
 
@@ -55,13 +55,7 @@ async fn send_messages(plan: Plan, port: u16, count: u64) {
     let client = connect((Ipv4Addr::LOCALHOST, port).into())
         .await
         .expect("the client connects");
-    client
-        .create_stream(STREAM)
-        .await
-        .expect("the stream is created");
-    create_topic(&client, STREAM, TOPIC, 1)
-        .await
-        .expect("the topic is created");
+    create_stream_with(&client, STREAM, TOPIC, 1).await;
     let mut messages = plan.batch(1, count);
     client
         .send_messages(

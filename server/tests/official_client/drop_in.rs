@@ -5,10 +5,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use iggy::prelude::{ClusterClient, StreamClient};
 
+use crate::support::background::KillOnDrop;
 use crate::support::deployment::LIMIT;
 use crate::support::sdk::{self, connect_as};
 use crate::support::{TestFolder, wait_until};
@@ -22,7 +23,7 @@ const FILE: &str = "path = \"data\"\n\
 
 /// A process in a folder of its own, killed and reaped when dropped.
 struct Server {
-    process: Child,
+    process: KillOnDrop,
     data: PathBuf,
 }
 
@@ -55,7 +56,7 @@ impl Server {
             .expect("a log");
         let process = command.stderr(log).spawn().expect("the server starts");
         Self {
-            process,
+            process: KillOnDrop(process),
             data: folder.join("data"),
         }
     }
@@ -64,7 +65,7 @@ impl Server {
     fn current(&mut self) -> toml::Table {
         let path = self.data.join("runtime").join("current_config.toml");
         wait_until("current_config.toml", LIMIT, || {
-            if let Some(status) = self.process.try_wait().expect("a child can be asked") {
+            if let Some(status) = self.process.0.try_wait().expect("a child can be asked") {
                 panic!("it ended: {status}");
             }
             let text = fs::read_to_string(&path).map_err(|error| error.to_string())?;
@@ -73,22 +74,15 @@ impl Server {
     }
 
     fn stop(&mut self) -> Option<i32> {
-        let id = self.process.id().to_string();
+        let id = self.process.0.id().to_string();
         let asked = Command::new("kill").args(["-TERM", &id]).status();
         assert!(asked.expect("kill runs").success());
         wait_until("the end after SIGTERM", LIMIT, || {
-            let status = self.process.try_wait().expect("a child can be asked");
+            let status = self.process.0.try_wait().expect("a child can be asked");
             status
                 .map(|status| status.code())
                 .ok_or("it runs".to_owned())
         })
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

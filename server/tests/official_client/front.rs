@@ -12,7 +12,6 @@ use biplane_wire::response::Routing;
 use biplane_wire::{ClientCode, Codec as _, ConsumerKind, Identifier, OptionalPartition};
 use iggy::prelude::{
     ClusterClient as _, ClusterNodeRole, Consumer, IggyClient, MessageClient as _, PollingStrategy,
-    StreamClient as _,
 };
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
@@ -22,7 +21,7 @@ use super::site::{Fault, STREAM, Site, TOPIC};
 use crate::support::deployment::{Deployment, LIMIT, Setup, success};
 use crate::support::proxy::Proxy;
 use crate::support::raw_client::RawClient;
-use crate::support::sdk::{self, create_topic, named, poll_all};
+use crate::support::sdk::{self, create_stream_with, named, poll_all};
 use crate::support::server::{TIMERS, program_under_test};
 use crate::support::{PASSWORD, ways};
 
@@ -92,10 +91,7 @@ async fn binary_clients_are_told_the_front_and_http_clients_each_node() {
         let client = site.connect(entry).await;
         // A backup refuses this, so the client has gone through the front.
         let stream = format!("{:?}", entry.0);
-        client.create_stream(&stream).await.expect("a stream");
-        create_topic(&client, &stream, TOPIC, 1)
-            .await
-            .expect("a topic");
+        create_stream_with(&client, &stream, TOPIC, 1).await;
         let nodes = client.get_cluster_metadata().await.expect("a roster").nodes;
         assert_eq!(nodes.len(), 3);
         for (id, node) in nodes.iter().enumerate() {

@@ -10,12 +10,12 @@ use iggy::prelude::{
     AutoCommit, AutoCommitWhen, BackgroundConfig, Client, Consumer, ConsumerGroupClient,
     ConsumerOffsetClient, DirectConfig, Identifier, IggyClient, IggyConsumer, IggyDuration,
     IggyExpiry, IggyMessage, MaxTopicSize, MessageClient, NonZeroIggyDuration, Partitioning,
-    PollingStrategy, StreamClient, TopicClient,
+    PollingStrategy, TopicClient,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::Cluster;
-use crate::support::sdk::{self, create_topic, named};
+use crate::support::sdk::{self, create_stream_with, create_topic, named, poll_next};
 use crate::support::ways::{self, Entry, Transport};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -320,10 +320,7 @@ async fn share_a_topic(mut cluster: Cluster) {
     let others: Vec<usize> = (0..3).filter(|node| *node != primary).collect();
     let client = cluster.entry(others[0]).connect_with_defaults().await;
     let client = client.expect("a client");
-    client.create_stream("stream").await.expect("a stream");
-    create_topic(&client, "stream", "topic", 6)
-        .await
-        .expect("a topic");
+    create_stream_with(&client, "stream", "topic", 6).await;
     let seen = Seen::default();
     let mut members = Vec::new();
     for node in [0, 1, 2] {
@@ -446,8 +443,7 @@ async fn change_hands(mut cluster: Cluster) {
     let primary = cluster.primary();
     let first = cluster.entry(primary).connect().await.expect("a client");
     let second = cluster.entry(primary).connect().await.expect("a client");
-    first.create_stream("s").await.expect("a stream");
-    create_topic(&first, "s", "t", 2).await.expect("a topic");
+    create_stream_with(&first, "s", "t", 2).await;
     let (stream, topic, group) = (named("s"), named("t"), named("g"));
     for partition in 0..2 {
         let partition = Partitioning::partition_id(partition);
@@ -467,18 +463,7 @@ async fn change_hands(mut cluster: Cluster) {
         .expect("joined");
     let consumer = Consumer::group(named("g"));
     for partition in 0..2 {
-        let polled = first
-            .poll_messages(
-                &stream,
-                &topic,
-                Some(partition),
-                &consumer,
-                &PollingStrategy::next(),
-                10,
-                false,
-            )
-            .await
-            .expect("a poll");
+        let polled = poll_next(&first, (&stream, &topic, partition), &consumer, 10, false).await;
         assert_eq!(polled.messages.len(), 1, "partition {partition}");
     }
     let owners = || async {

@@ -7,19 +7,17 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::thread;
 use std::time::Duration;
 
-use biplane_wire::{
-    ClientCode, ClientId, Command, EvictionReason, HEADER_SIZE, Message, Operation, ReplyHeader,
-    RequestHeader, RequestNumber,
-};
+use biplane_wire::{EvictionReason, HEADER_SIZE, Message, ReplyHeader};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use iggy::prelude::{IggyMessage, MessageClient, Partitioning, StreamClient};
 use quinn::ConnectionError;
 
+use crate::support::bodies::ping;
 use crate::support::cluster::Cluster;
 use crate::support::raw_client::RawError;
 use crate::support::raw_quic::{RawQuic, soon};
-use crate::support::sdk::{self, Application, create_topic, named, poll_all};
+use crate::support::sdk::{self, Application, create_stream_with, named, poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::web_cluster::WebCluster;
 use crate::support::web_tls::Certificate;
@@ -61,16 +59,6 @@ impl Site {
     fn connect(&self) -> RawQuic {
         RawQuic::connect(self.address, &self.certificate).expect("a connection")
     }
-}
-
-/// A ping of `size` bytes.
-fn ping(number: u64, size: usize) -> Vec<u8> {
-    let mut header = RequestHeader::new(Command::Request);
-    header.set_client(ClientId(7));
-    header.set_operation(Operation::NonReplicated);
-    header.set_code(ClientCode::Ping.as_u32());
-    header.set_request(RequestNumber(number));
-    Message::from_parts(header, &vec![0; size - HEADER_SIZE]).to_vec()
 }
 
 /// The number of the request that the one frame in `reply` answers.
@@ -224,8 +212,7 @@ async fn frames_larger_than_every_window_pass_within_the_smallest_budget() {
     let site = Site::start("[node]\nmemory_budget = \"64 MiB\"");
     let client = Entry(Transport::Quic, site.address).connect().await;
     let client = client.expect("a client");
-    client.create_stream("s").await.expect("a stream");
-    create_topic(&client, "s", "t", 1).await.expect("a topic");
+    create_stream_with(&client, "s", "t", 1).await;
     let payload = |seed| crate::support::Random::new(seed).bytes(4_500_000);
     for seed in 0..2 {
         let message = IggyMessage::builder().payload(payload(seed).into()).build();

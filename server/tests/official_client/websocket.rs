@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use async_tungstenite::tungstenite::{Bytes, Message, WebSocket, client};
-use biplane_wire::{ClientId, Command, Operation, RequestHeader};
+use biplane_wire::{Command, HEADER_SIZE};
 use iggy::prelude::{
     AutoLogin, Client, ClusterClient, Credentials, Identifier, IggyClient, IggyClientBuilder,
     IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning,
@@ -14,11 +14,12 @@ use iggy::prelude::{
 };
 use tokio::time::{sleep, timeout};
 
+use crate::support::bodies::ping;
 use crate::support::cluster::Cluster;
 use crate::support::dev_cluster::DevCluster;
 use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
-use crate::support::sdk::{create_topic, named, poll_all, try_poll_all};
+use crate::support::sdk::{create_stream_with, named, poll_all, try_poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::{PASSWORD, TestFolder, USER};
 
@@ -51,10 +52,7 @@ async fn connect(address: SocketAddr, tls: bool) -> IggyClient {
 /// Sends and polls planned messages of all sizes, some of them larger than a WebSocket frame of
 /// the listener.
 async fn work(client: &IggyClient, stream: &str) {
-    client.create_stream(stream).await.expect("a stream");
-    create_topic(client, stream, "topic", 1)
-        .await
-        .expect("a topic");
+    create_stream_with(client, stream, "topic", 1).await;
     let plan = Plan {
         seed: 11,
         payload_max: 100_000,
@@ -164,16 +162,6 @@ async fn one_node_and_three_serve_websocket_clients_over_tls() {
     }
 }
 
-/// A ping of the protocol as bytes.
-fn ping(number: u64) -> Vec<u8> {
-    let mut header = RequestHeader::new(Command::Request);
-    header.set_client(ClientId(7));
-    header.set_operation(Operation::NonReplicated);
-    header.set_code(1);
-    header.set_request(biplane_wire::RequestNumber(number));
-    biplane_wire::Message::from_parts(header, &[]).to_vec()
-}
-
 fn open(address: SocketAddr, path: &str) -> WebSocket<TcpStream> {
     let stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(LIMIT)).expect("a limit");
@@ -190,7 +178,9 @@ fn one_frame_is_one_binary_message_and_nothing_else_is() {
 
     // Any path; a ping of WebSocket between two of the protocol.
     let mut socket = open(address, "/any/path?at=all");
-    socket.send(Message::Binary(ping(1).into())).expect("sent");
+    socket
+        .send(Message::Binary(ping(1, HEADER_SIZE).into()))
+        .expect("sent");
     assert_eq!(reply_to(&mut socket), 1);
     socket
         .send(Message::Ping(Bytes::from_static(b"x")))
@@ -198,7 +188,7 @@ fn one_frame_is_one_binary_message_and_nothing_else_is() {
     let answer = socket.read().expect("an answer");
     assert_eq!(answer, Message::Pong(Bytes::from_static(b"x")));
     // In pieces that are split anywhere it is still one message.
-    let bytes = Bytes::from(ping(2));
+    let bytes = Bytes::from(ping(2, HEADER_SIZE));
     for (part, last) in [(0..1, false), (1..200, false), (200..256, true)] {
         use async_tungstenite::tungstenite::protocol::frame::Frame;
         use async_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
@@ -212,15 +202,15 @@ fn one_frame_is_one_binary_message_and_nothing_else_is() {
     }
     assert_eq!(reply_to(&mut socket), 2);
 
-    let two = [ping(1), ping(2)].concat();
-    let mut long = ping(1);
+    let two = [ping(1, HEADER_SIZE), ping(2, HEADER_SIZE)].concat();
+    let mut long = ping(1, HEADER_SIZE);
     long.push(0);
     for (what, message) in [
         ("two frames", Message::Binary(two.into())),
         ("a byte too many", Message::Binary(long.into())),
         (
             "a byte missing",
-            Message::Binary(Bytes::from(ping(1)).slice(..255)),
+            Message::Binary(Bytes::from(ping(1, HEADER_SIZE)).slice(..255)),
         ),
         ("nothing", Message::Binary(Bytes::new())),
         ("text", Message::Text("ping".into())),
@@ -235,7 +225,7 @@ fn one_frame_is_one_binary_message_and_nothing_else_is() {
     // No upgrade: an answer of HTTP at most, and the end.
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(LIMIT)).expect("a limit");
-    stream.write_all(&ping(1)).expect("sent");
+    stream.write_all(&ping(1, HEADER_SIZE)).expect("sent");
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
     assert!(
@@ -243,7 +233,9 @@ fn one_frame_is_one_binary_message_and_nothing_else_is() {
         "{answer:?}"
     );
     let mut socket = open(address, "/");
-    socket.send(Message::Binary(ping(3).into())).expect("sent");
+    socket
+        .send(Message::Binary(ping(3, HEADER_SIZE).into()))
+        .expect("sent");
     assert_eq!(reply_to(&mut socket), 3, "the listener still serves");
 }
 
@@ -263,10 +255,7 @@ fn reply_to(socket: &mut WebSocket<TcpStream>) -> u64 {
 async fn a_large_reply_comes_in_frames_that_the_client_accepts() {
     let cluster = Cluster::serving();
     let client = connect(cluster.websocket(0), false).await;
-    client.create_stream("large").await.expect("a stream");
-    create_topic(&client, "large", "topic", 1)
-        .await
-        .expect("a topic");
+    create_stream_with(&client, "large", "topic", 1).await;
     let (stream, topic) = (named("large"), named("topic"));
     // Three of these are one poll reply beyond the client's frame limit of 16 MiB.
     for number in 1..=3u8 {

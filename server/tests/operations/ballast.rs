@@ -2,13 +2,12 @@
 //! traffic tells whether it has copied one.
 
 use iggy::prelude::{
-    Durability, IggyByteSize, IggyMessage, MessageClient, Partitioning, TopicClient,
-    TopicCreateOptions,
+    Durability, IggyByteSize, IggyMessage, MessageClient, Partitioning, TopicCreateOptions,
 };
 
-use super::workload::{RUNTIME, STREAM, call};
+use super::workload::{RUNTIME, STREAM, call, create_topics};
 use crate::support::deployment::{Deployment, success};
-use crate::support::durability;
+use crate::support::ensure;
 use crate::support::sdk::named;
 
 const TOPICS: [(&str, Durability); 2] = [
@@ -28,23 +27,12 @@ pub(crate) struct Ballast {
 
 impl Ballast {
     pub(crate) fn create(cluster: &mut Deployment) -> Self {
-        let mut application = cluster.application(0);
-        for (name, durability) in TOPICS {
-            let options = TopicCreateOptions {
-                partitions_count: Some(1),
-                durability,
-                segment_size: Some(IggyByteSize::from(4 * MIB as u64)),
-                ..TopicCreateOptions::default()
-            };
-            call(cluster, &mut application, "a topic", async |client| {
-                let stream = named(STREAM);
-                if client.get_topic(&stream, &named(name)).await?.is_none() {
-                    durability::create_topic(client, &stream, name, &options).await?;
-                }
-                Ok(())
-            });
-        }
-        RUNTIME.block_on(application.close());
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            segment_size: Some(IggyByteSize::from(4 * MIB as u64)),
+            ..TopicCreateOptions::default()
+        };
+        create_topics(cluster, &TOPICS, options);
         let mut ballast = Self {
             lengths: Vec::new(),
         };
@@ -91,9 +79,7 @@ impl Ballast {
                         .zip(&self.lengths)
                         .map(|(byte, length)| vec![byte; *length]);
                     let count = held.len();
-                    sent.eq(held)
-                        .then_some(())
-                        .ok_or(format!("{count} messages"))
+                    ensure(sent.eq(held), format!("{count} messages"))
                 });
             }
         }

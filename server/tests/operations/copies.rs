@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::manual::copy_directory;
 use super::scenario::assert_no_service;
 use crate::agreement::wait_reason;
 use crate::backup::site::{Content, Site, flip};
+use crate::support::files::copy_directory;
 
 const COUNTERS: &str = "roster.progress";
 const VERDICT: &str = "is an old copy";

@@ -10,11 +10,11 @@ use serde_json::Value;
 use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, STREAM, create_topic};
-use crate::support::Random;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::messages::Plan;
 use crate::support::raw_client::send_body;
 use crate::support::sdk::Application;
+use crate::support::{Random, ensure};
 
 /// Kills `dead` together, while they hold acknowledged messages in memory if there is load.
 pub(super) fn kill_together(it: &mut Scenario, dead: &[usize]) {
@@ -132,9 +132,7 @@ pub(crate) fn topics_resume_when_known_commits_are_lost(variation: Variation) {
                     name.contains("replicated") && group["lag"].as_u64() > Some(0)
                 };
                 let lagging = groups.as_array().into_iter().flatten().filter(lags);
-                (lagging.count() > 0)
-                    .then_some(())
-                    .ok_or(groups.to_string())
+                ensure(lagging.count() > 0, groups.to_string())
             });
     }
     it.cluster.kill(dead);
@@ -212,7 +210,7 @@ pub(crate) fn the_active_segment_is_synced(variation: Variation) {
         cluster.wait("every node to sync the message", |cluster| {
             let now = syncs(cluster)?;
             let synced = now.iter().zip(&before).all(|(now, before)| now > before);
-            synced.then_some(()).ok_or(format!("{before:?} to {now:?}"))
+            ensure(synced, format!("{before:?} to {now:?}"))
         });
     }
 }

@@ -2,12 +2,12 @@
 
 use iggy::prelude::{
     Consumer, ConsumerOffsetClient, Durability, IggyByteSize, IggyDuration, IggyExpiry,
-    IggyMessage, MessageClient, Partitioning, TopicClient, TopicCreateOptions,
+    IggyMessage, MessageClient, Partitioning, TopicCreateOptions,
 };
 
-use super::workload::{RUNTIME, STREAM, call};
+use super::workload::{RUNTIME, STREAM, call, create_topics};
 use crate::support::deployment::Deployment;
-use crate::support::durability;
+use crate::support::ensure;
 use crate::support::sdk::named;
 
 /// Set it before the nodes start.
@@ -27,26 +27,15 @@ pub(super) struct Expiring {
 
 impl Expiring {
     pub(super) fn create(cluster: &mut Deployment) -> Self {
-        let mut application = cluster.application(0);
-        for (name, durability) in TOPICS {
-            let options = TopicCreateOptions {
-                partitions_count: Some(1),
-                durability,
-                segment_size: Some(IggyByteSize::from(MESSAGE_BYTES as u64)),
-                // Long enough for the first offset to be stored.
-                message_expiry: Some(IggyExpiry::ExpireDuration(IggyDuration::new_from_secs(8))),
-                max_topic_size: Some(SIZE_LIMIT.into()),
-                ..TopicCreateOptions::default()
-            };
-            call(cluster, &mut application, "a topic", async |client| {
-                let stream = named(STREAM);
-                if client.get_topic(&stream, &named(name)).await?.is_none() {
-                    durability::create_topic(client, &stream, name, &options).await?;
-                }
-                Ok(())
-            });
-        }
-        RUNTIME.block_on(application.close());
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            segment_size: Some(IggyByteSize::from(MESSAGE_BYTES as u64)),
+            // Long enough for the first offset to be stored.
+            message_expiry: Some(IggyExpiry::ExpireDuration(IggyDuration::new_from_secs(8))),
+            max_topic_size: Some(SIZE_LIMIT.into()),
+            ..TopicCreateOptions::default()
+        };
+        create_topics(cluster, &TOPICS, options);
         let mut expiring = Self { sent: 0 };
         expiring.advance(cluster);
         expiring
@@ -92,9 +81,7 @@ impl Expiring {
                     let held = held(cluster, node, topic)?;
                     let has_unread = held.iter().any(|(_, number)| *number == self.sent - 1);
                     let has_old = held.iter().any(|(_, number)| *number < self.sent - 2);
-                    (has_unread && !has_old)
-                        .then_some(())
-                        .ok_or(format!("{held:?}"))
+                    ensure(has_unread && !has_old, format!("{held:?}"))
                 });
             }
         }

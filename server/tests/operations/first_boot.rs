@@ -6,7 +6,7 @@ use super::variation::Variation;
 use super::workload::RUNTIME;
 use crate::support::deployment::{Deployment, RootHash, Setup};
 use crate::support::sdk::Application;
-use crate::support::{Credential, content};
+use crate::support::{Credential, content, ensure};
 
 /// The variable of `cluster.first_boot_waits_for_all_nodes`.
 pub(crate) const WAITS_FOR_ALL: &str = "IGGY_CLUSTER_FIRST_BOOT_WAITS_FOR_ALL_NODES";
@@ -60,9 +60,7 @@ fn a_login_before_the_backups_have_joined_does_not_keep_a_cluster_from_forming()
     cluster.start_all();
     cluster.wait("node 0 to lead", |cluster| {
         let log = cluster.log(0);
-        log.contains("metadata is complete")
-            .then_some(())
-            .ok_or(log)
+        ensure(log.contains("metadata is complete"), log)
     });
     assert!(cluster.login(0).is_err());
     cluster.stop_all();
@@ -160,7 +158,7 @@ fn return_to_a_second_cluster(variation: Variation, first: u32, second: u32) {
             let held = raw.streams().map_err(|error| error.to_string())?;
             assert!(held.keys().all(|name| name.starts_with("second-")));
             let is_whole = created.iter().all(|(name, id)| held.get(name) == Some(id));
-            is_whole.then_some(()).ok_or(format!("{held:?}"))
+            ensure(is_whole, format!("{held:?}"))
         });
     }
 

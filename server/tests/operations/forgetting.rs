@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::manual::copy_directory;
 use super::scenario::Scenario;
 use super::variation::Variation;
 use crate::support::Random;
+use crate::support::files::copy_directory;
 
 pub(crate) fn an_empty_node_does_not_lead(variation: Variation) {
     forget_and_start_at_once(variation, |it, node| {

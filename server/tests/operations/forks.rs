@@ -5,9 +5,9 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use super::manual::copy_directory;
 use crate::agreement::one_leader_among;
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says, messages};
+use crate::support::files::copy_directory;
 use crate::support::raw_client::send_body;
 use crate::support::segments;
 

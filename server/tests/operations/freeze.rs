@@ -35,8 +35,7 @@ fn freeze_id(site: &mut Site) -> Value {
 #[track_caller]
 fn assert_refuses(site: &mut Site, node: usize) {
     let mut raw = site.cluster.raw(node);
-    raw.next_request();
-    let sent = raw.write(
+    let sent = raw.write_next(
         Operation::SendMessages,
         &send_body(STREAM, TOPIC, 0, 1, b"late"),
     );
@@ -61,12 +60,7 @@ fn assert_refuses(site: &mut Site, node: usize) {
         ("PUT", format!("{topic}/consumer-offsets")),
         ("DELETE", topic),
     ] {
-        let request = WebRequest {
-            method,
-            target: &target,
-            bearer: Some(&bearer),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, &target, Some(&bearer));
         let answer = web::send(site.cluster.ports(node).http.address, &request).unwrap();
         assert_eq!(answer.status, 503, "{method} {target}");
         assert_eq!(answer.json()["id"], NOT_ACCEPTED);

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::manual::copy_directory;
 use super::upgrade::unpack;
 use crate::agreement::wait_reason;
 use crate::backup::site::{
@@ -13,6 +12,7 @@ use crate::backup::site::{
 };
 use crate::support::content;
 use crate::support::deployment::LIMIT;
+use crate::support::files::copy_directory;
 use crate::support::wait_until;
 
 fn volume(site: &Site, node: usize) -> PathBuf {

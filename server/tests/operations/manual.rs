@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use super::ballast::Ballast;
 use super::readiness::{fill_segments, is_try_again, wait_unready};
@@ -12,12 +11,8 @@ use super::variation::Variation;
 use super::workload::STREAM;
 use crate::support::deployment::{Deployment, RootHash, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::support::dev_cluster::text;
+use crate::support::files::copy_directory;
 use crate::support::server;
-
-pub(crate) fn copy_directory(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.expect("cp runs").success(), "cp -a");
-}
 
 /// Nodes that are configured as "On a private network" says.
 fn configured(variation: Variation) -> Deployment {

@@ -81,6 +81,26 @@ pub(crate) fn create_topic(
     format!("streams/{stream}/topics/{topic}/partitions").into()
 }
 
+/// Creates topics in the existing stream that differ only in their durability.
+pub(crate) fn create_topics(
+    deployment: &mut Deployment,
+    topics: &[(&str, Durability)],
+    mut options: TopicCreateOptions,
+) {
+    let mut application = deployment.application(0);
+    for &(name, durability) in topics {
+        options.durability = durability;
+        call(deployment, &mut application, "a topic", async |client| {
+            let stream = named(STREAM);
+            if client.get_topic(&stream, &named(name)).await?.is_none() {
+                durability::create_topic(client, &stream, name, &options).await?;
+            }
+            Ok(())
+        });
+    }
+    RUNTIME.block_on(application.close());
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,22 +10,16 @@ use std::time::Duration;
 
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, SECRET, SECRET_VARIABLE, Setup};
-use crate::support::dev_cluster::text;
+use crate::support::dev_cluster::{assert_ends, text};
 use crate::support::server::{old_program, program_under_test};
 use crate::support::web_tls::Certificate;
-use crate::support::{PASSWORD, TestFolder, USER};
+use crate::support::{PASSWORD, TestFolder, USER, ensure};
 
 const WAIVER: &str = "IGGY_NODE_INSECURE_NETWORK";
 
 /// Lets the listeners for clients bind all addresses.
 fn open_ports(nodes: &Deployment) {
     nodes.edit_configs(|text| text.replace("address = \"127.0.0.1:", "address = \"0.0.0.0:"));
-}
-
-#[track_caller]
-fn assert_ends(output: &Output, code: i32, words: &str) {
-    let is_expected = output.status.code() == Some(code) && text(output).contains(words);
-    assert!(is_expected, "{code}, {words}: {output:?}");
 }
 
 /// `config check` of this build, with these variables.
@@ -132,10 +126,7 @@ fn upgrade_under_applications(nodes: &mut Deployment, trust: Option<&Path>) {
     producer.ends_with(0);
     nodes.wait("the consumer to get every line", |_| {
         let missing = Vec::from_iter(&sent - &numbers(&consumer.told()));
-        missing
-            .is_empty()
-            .then_some(())
-            .ok_or(format!("{missing:?}"))
+        ensure(missing.is_empty(), format!("{missing:?}"))
     });
     assert_eq!(numbers(&wait_told(nodes, trust, "consume s t")), sent);
     nodes.stop_all();

@@ -10,6 +10,16 @@ use tempfile::NamedTempFile;
 use super::deployment::LIMIT;
 use super::wait_until;
 
+/// A process that ends with the value.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// It is killed when the value is dropped.
 pub(crate) struct Background {
     process: Child,

@@ -93,6 +93,11 @@ pub(crate) fn wait_until<T>(
     }
 }
 
+/// The answer of a probe of [`wait_until`] that waits for a condition.
+pub(crate) fn ensure(holds: bool, seen: impl ToString) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| seen.to_string())
+}
+
 /// The output of `biplane status` with each indented line joined to the one before it, so that a
 /// test finds a phrase wherever the lines break.
 pub(crate) fn unwrapped(status: &str) -> String {

@@ -179,6 +179,17 @@ impl Deployment {
         }
     }
 
+    /// Makes the next start of `node` load a library, by the variables that it needs.
+    pub(crate) fn preload(&mut self, node: usize, variables: &[(&str, String)]) {
+        for (variable, value) in variables {
+            self.set(node, variable, value);
+        }
+    }
+
+    pub(crate) fn preload_all(&mut self, variables: &[(&str, String)]) {
+        self.all().for_each(|node| self.preload(node, variables));
+    }
+
     /// Chooses the binary of the next start of `node`.
     pub(crate) fn install(&mut self, node: usize, program: &Path) {
         program.clone_into(&mut self.nodes[node].program);

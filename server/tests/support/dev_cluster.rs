@@ -193,3 +193,10 @@ pub(crate) fn processes_with(folder: &Path) -> Vec<u32> {
         })
         .collect()
 }
+
+/// The process has ended with this code, and has said these words.
+#[track_caller]
+pub(crate) fn assert_ends(output: &Output, code: i32, words: &str) {
+    let is_expected = output.status.code() == Some(code) && text(output).contains(words);
+    assert!(is_expected, "{code}, {words}: {output:?}");
+}

@@ -6,12 +6,14 @@
 
 pub(crate) mod background;
 mod basics;
+pub(crate) mod bodies;
 pub(crate) mod checker;
 pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod deployment;
 pub(crate) mod dev_cluster;
 pub(crate) mod durability;
+pub(crate) mod files;
 pub(crate) mod ledger;
 pub(crate) mod messages;
 pub(crate) mod outages;
@@ -24,6 +26,8 @@ mod random;
 pub(crate) mod raw_client;
 pub(crate) mod raw_quic;
 pub(crate) mod readback;
+pub(crate) mod relay;
+pub(crate) mod replacements;
 pub(crate) mod sdk;
 pub(crate) mod segments;
 pub(crate) mod server;
@@ -34,7 +38,9 @@ pub(crate) mod web;
 pub(crate) mod web_cluster;
 pub(crate) mod web_tls;
 
-pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, unwrapped, wait_until};
+pub(crate) use basics::{
+    Credential, PASSWORD, TestFolder, USER, ensure, show_logs, unwrapped, wait_until,
+};
 pub(crate) use random::Random;
 
 /// The seed of `test`: `BIPLANE_TEST_SEED`, else a fixed one. Prints how to run it again.

@@ -1,11 +1,13 @@
 //! A link that a test can break or record: a TCP proxy between a dialing node and an accepting one.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
+
+use super::relay::Acceptor;
 
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -40,35 +42,30 @@ struct State {
 /// A running proxy.
 #[derive(Debug)]
 pub(crate) struct Proxy {
-    port: u16,
+    front: Acceptor,
     state: Arc<State>,
 }
 
 impl Proxy {
     /// Listens on `front` and passes on to `back`.
     pub(crate) fn start(front: u16, back: u16) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, front)).expect("a free port");
         let state = Arc::new(State::default());
         state.back.store(back, Ordering::Relaxed);
         let shared = Arc::clone(&state);
-        thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                if shared.closed.load(Ordering::Relaxed) {
-                    return;
-                }
-                let back = shared.back.load(Ordering::Relaxed);
-                // Nobody there: the dialer sees its connection end.
-                let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, back)) else {
-                    continue;
-                };
+        let front = Acceptor::start((Ipv4Addr::LOCALHOST, front), move |near| {
+            let back = shared.back.load(Ordering::Relaxed);
+            // If nobody is there, the dialer sees its connection end.
+            if !shared.closed.load(Ordering::Relaxed)
+                && let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, back))
+            {
                 pass(near, far, &shared);
             }
         });
-        Self { port: front, state }
+        Self { front, state }
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.port
+        self.front.address.port()
     }
 
     /// Records the bytes of all later connections, before it passes them on.
@@ -134,8 +131,6 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.state.closed.store(true, Ordering::Relaxed);
         self.reset_all();
-        // Wakes the accept loop.
-        let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port));
     }
 }
 

@@ -9,16 +9,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
-use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::StreamRecord;
 use biplane_wire::v12::Context;
 use biplane_wire::{
-    AckLevel, BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, Consumer,
-    ConsumerKind, EvictionHeader, EvictionReason, HEADER_SIZE, Header as _, Identifier, Message,
-    Operation, OptionalPartition, Partitioning, ProtocolVersion, ReplyHeader, RequestHeader,
-    RequestNumber, ResultSection, SendMetadata, xxh3,
+    BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader,
+    EvictionReason, HEADER_SIZE, Header as _, Message, Operation, ProtocolVersion, ReplyHeader,
+    RequestHeader, RequestNumber, ResultSection, xxh3,
 };
 
+use super::bodies::{batch_body, store_body};
 use super::polled::{Fields, RawPolled};
 use super::{Credential, PASSWORD, USER};
 
@@ -188,13 +187,12 @@ impl RawClient {
     /// The socket, and a poll of partition 0 from its start as bytes to write to it.
     pub(crate) fn into_poll(self, stream: &str, topic: &str, count: u32) -> (TcpStream, Vec<u8>) {
         let body = poll_body(stream, topic, 0, 0, count);
-        let mut header = RequestHeader::new(Command::Request);
-        header.set_client(ClientId(self.client));
-        header.set_operation(Operation::NonReplicated);
-        header.set_code(ClientCode::PollMessages.as_u32());
-        header.set_session(self.session);
-        header.set_request(RequestNumber(self.request));
-        (self.stream, Message::from_parts(header, &body).to_vec())
+        let frame = self.frame(
+            Operation::NonReplicated,
+            ClientCode::PollMessages.as_u32(),
+            &body,
+        );
+        (self.stream, frame)
     }
 
     fn register(&mut self, credentials: &[&str]) -> Result<(), RawError> {
@@ -286,19 +284,8 @@ impl RawClient {
         partition: u32,
         offset: u64,
     ) -> Result<(), RawError> {
-        let request = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(1),
-            },
-            stream: Identifier::named(stream).expect("a name"),
-            topic: Identifier::named(topic).expect("a name"),
-            partition: OptionalPartition(Some(partition)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        self.next_request();
-        self.write(Operation::StoreConsumerOffset, &request.encode())
+        let body = store_body(stream, topic, partition, offset);
+        self.write_next(Operation::StoreConsumerOffset, &body)
             .map(drop)
     }
 
@@ -314,6 +301,16 @@ impl RawClient {
     /// Takes the next request number, for [`Self::write`].
     pub(crate) fn next_request(&mut self) {
         self.request += 1;
+    }
+
+    /// As [`Self::write`], under the next request number.
+    pub(crate) fn write_next(
+        &mut self,
+        operation: Operation,
+        body: &[u8],
+    ) -> Result<Vec<u8>, RawError> {
+        self.next_request();
+        self.write(operation, body)
     }
 
     /// A replicated operation under the present request number; the body of its reply. Asked
@@ -463,18 +460,9 @@ pub(crate) fn send_body(
     id: u128,
     payload: &[u8],
 ) -> Vec<u8> {
-    let metadata = SendMetadata {
-        stream: Identifier::named(stream).expect("a name"),
-        topic: Identifier::named(topic).expect("a name"),
-        partitioning: Partitioning::PartitionId(partition),
-        messages_count: 1,
-    }
-    .encode();
     let mut batch = BatchBuilder::new();
     batch.push(id, 1, payload, &[]).expect("a small message");
-    let length = u32::try_from(metadata.len()).expect("short");
-    let batch = batch.finish().expect("a batch");
-    [&length.to_le_bytes()[..], &metadata, &batch].concat()
+    batch_body(stream, topic, partition, 1, batch)
 }
 
 /// Consumer 1, the two names and the partition.
@@ -489,7 +477,14 @@ fn consumer_body(stream: &str, topic: &str, partition: u32) -> Vec<u8> {
     body
 }
 
-fn poll_body(stream: &str, topic: &str, partition: u32, offset: u64, count: u32) -> Vec<u8> {
+/// Polls from an offset as consumer 1.
+pub(crate) fn poll_body(
+    stream: &str,
+    topic: &str,
+    partition: u32,
+    offset: u64,
+    count: u32,
+) -> Vec<u8> {
     let mut body = consumer_body(stream, topic, partition);
     body.push(1);
     body.extend_from_slice(&offset.to_le_bytes());

@@ -7,8 +7,9 @@ use std::time::Duration;
 use iggy::prelude::{
     AutoLogin, Client, ClientWrapper, Consumer, Credentials, Identifier, IggyClient,
     IggyClientBuilder, IggyDuration, IggyError, IggyExpiry, IggyMessage, MessageClient,
-    NonZeroIggyDuration, Partitioning, PersonalAccessTokenClient, PollingStrategy, QuicClient,
-    QuicClientConfigBuilder, SendMessagesResponse, StreamClient, TopicClient, TopicCreateOptions,
+    NonZeroIggyDuration, Partitioning, PersonalAccessTokenClient, PolledMessages, PollingStrategy,
+    QuicClient, QuicClientConfigBuilder, SendMessagesResponse, StreamClient, TopicClient,
+    TopicCreateOptions,
 };
 use tokio::time::timeout;
 
@@ -344,4 +345,29 @@ impl Deployment {
     pub(crate) fn application(&self, first: usize) -> Application {
         Application::with(self.credential.clone(), self.addresses(), first)
     }
+}
+
+/// Creates a stream with one topic, which must succeed.
+pub(crate) async fn create_stream_with(
+    client: &IggyClient,
+    stream: &str,
+    topic: &str,
+    partitions: u32,
+) {
+    client.create_stream(stream).await.expect("a stream");
+    let created = create_topic(client, stream, topic, partitions).await;
+    created.expect("a topic");
+}
+
+/// Polls a partition from the offset that `consumer` has stored.
+pub(crate) async fn poll_next(
+    client: &IggyClient,
+    place: (&Identifier, &Identifier, u32),
+    consumer: &Consumer,
+    count: u32,
+    commits: bool,
+) -> PolledMessages {
+    let ((stream, topic, id), next) = (place, PollingStrategy::next());
+    let poll = client.poll_messages(stream, topic, Some(id), consumer, &next, count, commits);
+    poll.await.expect("the poll is answered")
 }

@@ -5,6 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::files::entries;
+
 /// The magic number of the skippable frames that hold the overwrites of a compressed segment.
 const PATCH: u32 = 0x184D_2A51;
 /// A patch has a checksum and a position before its bytes, and the file's summary after them.
@@ -21,8 +23,7 @@ pub(crate) fn plain_name(path: &Path) -> PathBuf {
 
 /// Returns the plain names of the segments in a partition's folder, in ascending order.
 pub(crate) fn list(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut names = Vec::from_iter(entries.map(|entry| plain_name(&entry.path())));
+    let mut names = Vec::from_iter(entries(folder).iter().map(|path| plain_name(path)));
     names.retain(|path| path.extension().is_some_and(|ending| ending == "log"));
     names.sort();
     names.dedup();

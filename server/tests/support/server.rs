@@ -1,7 +1,10 @@
 //! The server's program, its short timers, and the names of a node's files in a test's folder.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use super::{PASSWORD, USER};
 
 /// Timers at the short end of what chapter 09 section 5.2 allows.
 pub(crate) const TIMERS: &str = r#"
@@ -18,6 +21,17 @@ repair_gap_debounce_interval = "500ms"
 /// The server of this build.
 pub(crate) fn program() -> Command {
     Command::new(built())
+}
+
+/// Makes `program` run these words as root, against the node with this HTTP address.
+pub(crate) fn as_root(mut program: Command, address: SocketAddr, words: &[&str]) -> Command {
+    program
+        .args(words)
+        .arg("--address")
+        .arg(address.to_string());
+    program.envs([("BIPLANE_USERNAME", USER), ("BIPLANE_PASSWORD", PASSWORD)]);
+    program.env_remove("BIPLANE_TOKEN");
+    program
 }
 
 /// Another workspace is told by `BIPLANE_BINARY`.

@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
 
 use tempfile::TempDir;
+
+use super::files::compile_library;
 
 pub(crate) struct Shim {
     folder: TempDir,
@@ -14,13 +15,7 @@ pub(crate) struct Shim {
 impl Shim {
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let compiled = Command::new(std::env::var_os("CC").unwrap_or("cc".into()))
-            .args(["-shared", "-fPIC", "-Wall", "-o"])
-            .arg(folder.path().join("shim.so"))
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/shim.c"))
-            .arg("-ldl")
-            .status();
-        assert!(compiled.expect("a C compiler").success());
+        compile_library("support/shim.c", &folder.path().join("shim.so"));
         let state = File::create(folder.path().join("state")).unwrap();
         state.set_len(32).unwrap();
         Self { folder, state }

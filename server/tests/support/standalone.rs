@@ -3,16 +3,20 @@
 
 pub(crate) mod background;
 mod basics;
+pub(crate) mod bodies;
 pub(crate) mod checker;
 pub(crate) mod deployment;
 mod outages;
 pub(crate) mod polled;
 pub(crate) mod ports;
-mod proxy;
+pub(crate) mod proxy;
 pub(crate) mod random;
 pub(crate) mod raw_client;
+pub(crate) mod relay;
 pub(crate) mod server;
 pub(crate) mod tally;
 pub(crate) mod web;
 
-pub(crate) use basics::{Credential, PASSWORD, TestFolder, USER, show_logs, unwrapped, wait_until};
+pub(crate) use basics::{
+    Credential, PASSWORD, TestFolder, USER, ensure, show_logs, unwrapped, wait_until,
+};

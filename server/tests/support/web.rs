@@ -36,6 +36,12 @@ impl WebAnswer {
             .unwrap_or_else(|error| panic!("{error}: {} {}", self.status, self.text()))
     }
 
+    /// The HTTP token that a login has returned.
+    pub(crate) fn token(&self) -> Option<String> {
+        let token = self.json()["access_token"]["token"].take();
+        token.as_str().map(str::to_owned)
+    }
+
     /// `id` of an error's body.
     pub(crate) fn error_id(&self) -> Option<u64> {
         let value: Value = serde_json::from_slice(&self.body).ok()?;
@@ -53,6 +59,39 @@ pub(crate) struct WebRequest<'a> {
     pub(crate) body: Option<&'a [u8]>,
     /// Lines of the head, each with its end.
     pub(crate) more: &'a str,
+}
+
+impl<'a> WebRequest<'a> {
+    pub(crate) fn new(method: &'a str, target: &'a str, bearer: Option<&'a str>) -> Self {
+        Self {
+            method,
+            target,
+            bearer,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_json(self, body: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self {
+            content_type: Some("application/json"),
+            body: Some(body.as_ref()),
+            ..self
+        }
+    }
+}
+
+/// Sends a request such as `DELETE /streams/s`. It has no body if `body` is null.
+pub(crate) fn call(
+    address: SocketAddr,
+    bearer: Option<&str>,
+    line: &str,
+    body: &Value,
+) -> Result<WebAnswer, String> {
+    let (method, target) = line.split_once(' ').expect("method and target");
+    let text = body.to_string();
+    let mut request = WebRequest::new(method, target, bearer).with_json(&text);
+    request.body = request.body.filter(|_| !body.is_null());
+    send(address, &request)
 }
 
 /// Sends a request on a connection of its own.

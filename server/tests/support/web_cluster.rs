@@ -89,12 +89,7 @@ impl WebCluster {
         target: &str,
         bearer: Option<&str>,
     ) -> Result<WebAnswer, String> {
-        let request = WebRequest {
-            method: "GET",
-            target,
-            bearer,
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new("GET", target, bearer);
         self.send(node, &request)
     }
 
@@ -115,14 +110,7 @@ impl WebCluster {
         bearer: Option<&str>,
         body: &str,
     ) -> WebAnswer {
-        let request = WebRequest {
-            method,
-            target,
-            bearer,
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new(method, target, bearer).with_json(body);
         self.send(node, &request).expect("an answer")
     }
 
@@ -131,11 +119,7 @@ impl WebCluster {
         let body = format!(r#"{{"username":"{username}","password":"{password}"}}"#);
         let answer = self.json(node, "POST", "/users/login", None, &body);
         assert_eq!(answer.status, 200, "{}", answer.text());
-        let json = answer.json();
-        json["access_token"]["token"]
-            .as_str()
-            .expect("a token")
-            .to_owned()
+        answer.token().expect("a token")
     }
 
     /// A token of the root user.

@@ -21,13 +21,8 @@ fn a_persisted_topic_on_a_tmpfs_gets_a_warning() {
     site.call("POST", "/streams", json!({ "name": STREAM }));
     site.create_topic("replicated");
     site.create_topic("persisted");
-    let warning = site.cluster.wait("the warning", |cluster| {
-        let warnings = cluster.report(0)?["warnings"].clone();
-        let mut all = warnings.as_array().into_iter().flatten();
-        let found = all.find(|it| it["code"] == "folder_in_memory");
-        found.cloned().ok_or(warnings.to_string())
-    });
-    assert_says(warning["message"].as_str().unwrap(), "topic \"persisted\"");
+    let warning = site.cluster.wait_warning(0, "folder_in_memory");
+    assert_says(&warning, "topic \"persisted\"");
     site.cluster.wait_status(0);
     site.cluster.stop_all();
     assert_says(&site.cluster.log(0), "tmpfs");
@@ -46,9 +41,7 @@ fn a_file_system_that_cannot_sync_folders_is_told_from_a_failing_disk() {
             site.start();
             site.cluster.stop_all();
         }
-        for (name, value) in shim.variables() {
-            site.cluster.set_all(name, &value);
-        }
+        site.cluster.preload_all(&shim.variables());
         let code = error.raw_os_error().to_string();
         site.cluster.set_all("SHIM_FOLDER_SYNCS", &code);
         site.cluster.start(0);

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 
 use biplane_partition_plane::ConsumerKey;
-use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::machine::{Answer, Call, PollFrom, Reader};
 use biplane_simulator::play::Play;
-use biplane_wire::request::{CreateStream, CreateTopic, StoreConsumerOffset, TopicRequest};
-use biplane_wire::response::{PolledMessages, SendConfirmations};
+use biplane_wire::request::{CreateStream, TopicRequest};
+use biplane_wire::response::SendConfirmations;
 use biplane_wire::{
-    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
-    Name, Operation, OptionalPartition, Options, Partitioning, SendMessages, SendMetadata,
-    TlvBuilder, TlvKind, Verify,
+    ClientId, Codec as _, ConsumerKind, GroupId, Identifier, Name, Operation, Options, Partitioning,
 };
 
 use super::contents::{Contents, payload, topics_of};
+use crate::requests;
 
 pub(super) const STREAM: Identifier<'static> = Identifier::Numeric(0);
 /// Refused attempts after which a request counts as failed.
@@ -23,23 +22,8 @@ pub(super) fn partition(topic: u32) -> GroupId {
     GroupId::partition(0, topic, 0).expect("small ids")
 }
 
-pub(super) fn plain_consumer(id: u32) -> Consumer<'static> {
-    Consumer {
-        kind: ConsumerKind::Consumer,
-        id: Identifier::Numeric(id),
-    }
-}
-
 fn store_request(topic: u32, consumer: u32, offset: u64) -> Vec<u8> {
-    let store = StoreConsumerOffset {
-        consumer: plain_consumer(consumer),
-        stream: STREAM,
-        topic: Identifier::Numeric(topic),
-        partition: OptionalPartition(Some(0)),
-        offset,
-        ack: AckLevel::Quorum,
-    };
-    store.encode()
+    requests::store_offset(partition(topic), ConsumerKind::Consumer, consumer, offset)
 }
 
 pub(super) struct Client {
@@ -167,29 +151,21 @@ impl Client {
 
     /// Creates a topic with one partition, whose messages and offsets have this durability.
     pub(super) fn create_topic(&mut self, name: &str, durability: &str) -> Option<()> {
-        let mut options = TlvBuilder::default();
-        for (key, value) in [
-            ("durability", durability),
-            ("accept_loss_on_crash", "true"),
-            ("consumer_offset_durability", durability),
-            // The tiny limits make six messages of that.
-            ("segment_size", "1MiB"),
-        ] {
-            options.option(key, TlvKind::STRING, value.as_bytes());
-        }
-        let create = CreateTopic {
-            stream: STREAM,
-            partitions: 1,
-            name: Name::new(name).expect("a name"),
-            options: Options::parse(options.bytes()).expect("options"),
-        };
-        let reply = self.request(GroupId::METADATA, Operation::CreateTopic, &create.encode());
+        // The tiny limits make six messages of that segment size.
+        let body = requests::create_topic(0, name, 1, durability, "1MiB");
+        let reply = self.request(GroupId::METADATA, Operation::CreateTopic, &body);
         reply.map(drop)
     }
 
     pub(super) fn store_offset(&mut self, topic: u32, consumer: u32, offset: u64) -> Option<()> {
         let body = store_request(topic, consumer, offset);
         let reply = self.request(partition(topic), Operation::StoreConsumerOffset, &body);
+        reply.map(drop)
+    }
+
+    pub(super) fn delete_offset(&mut self, topic: u32, consumer: u32) -> Option<()> {
+        let body = requests::delete_offset(partition(topic), consumer);
+        let reply = self.request(partition(topic), Operation::DeleteConsumerOffset, &body);
         reply.map(drop)
     }
 
@@ -230,15 +206,7 @@ impl Client {
     /// Sends one message, and returns its topic, offset and id.
     pub(super) fn send(&mut self, topic: u32) -> Option<(u32, u64, u128)> {
         let id = self.next().into();
-        let mut batch = BatchBuilder::new();
-        batch.push(id, 1, &payload(id), &[]).expect("a small batch");
-        let metadata = SendMetadata {
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partitioning: Partitioning::PartitionId(0),
-            messages_count: 1,
-        };
-        let body = SendMessages::encode(&metadata, &batch.finish().expect("a small batch"));
+        let body = requests::send(0, topic, Partitioning::PartitionId(0), id, &payload(id));
         let reply = self.request(partition(topic), Operation::SendMessages, &body)?;
         let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
         Some((topic, confirmed.0[0].base_offset, id))
@@ -276,30 +244,12 @@ impl Client {
         topic: u32,
         from: PollFrom,
     ) -> Option<Vec<(u32, u64, u128)>> {
-        let query = PollCall {
-            consumer: 0,
-            as_group: false,
-            from,
-            count: 1_000,
-            auto_commit: false,
-            primary_only: false,
-        };
-        let call = Call::Poll {
-            group: partition(topic),
-            reader: Reader::ROOT,
-            query,
-        };
+        let call = requests::poll(partition(topic), Reader::ROOT, 0, from, 1_000);
         let Answer::Polled { status: 0, body } = self.ask(node, call)? else {
             return None;
         };
-        let mut messages = Vec::new();
-        let polled = PolledMessages::decode(&body).expect("messages");
-        for batch in polled.batches(Verify::Checksums) {
-            let batch = batch.expect("damaged messages are never served");
-            let frames = batch.frames();
-            messages.extend(frames.map(|it| (topic, batch.offset_of(&it), it.header.id())));
-        }
-        Some(messages)
+        let messages = requests::polled(&body).into_iter();
+        Some(messages.map(|(offset, id)| (topic, offset, id)).collect())
     }
 
     /// Waits until all running nodes are ready and have applied the same ops; says whether they do.

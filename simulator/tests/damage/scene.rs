@@ -5,10 +5,9 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::overrides;
 use biplane_simulator::play::{Entries, Play};
-use biplane_wire::request::DeleteConsumerOffset;
-use biplane_wire::{AckLevel, Codec as _, GroupId, Identifier, Operation, OptionalPartition};
+use biplane_wire::Operation;
 
-use super::client::{Client, STREAM, partition, plain_consumer};
+use super::client::Client;
 use super::contents::Expected;
 
 /// The topics with messages: a `replicated` and a `persisted` one.
@@ -185,11 +184,6 @@ impl Writer {
         }
     }
 
-    fn request(&mut self, group: GroupId, operation: Operation, body: &[u8]) {
-        let reply = self.client.request(group, operation, body);
-        assert!(reply.is_some(), "{operation:?} fails");
-    }
-
     fn send(&mut self, topic: u32, count: u32) {
         for _ in 0..count {
             let sent = self.client.send(topic).expect("a send");
@@ -207,18 +201,8 @@ impl Writer {
     }
 
     fn delete_offset(&mut self, topic: u32, consumer: u32) {
-        let delete = DeleteConsumerOffset {
-            consumer: plain_consumer(consumer),
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(0)),
-            ack: AckLevel::Quorum,
-        };
-        self.request(
-            partition(topic),
-            Operation::DeleteConsumerOffset,
-            &delete.encode(),
-        );
+        let deleted = self.client.delete_offset(topic, consumer);
+        deleted.expect("a deletion");
         self.expected.synced.offsets.remove(&(topic, consumer));
     }
 }

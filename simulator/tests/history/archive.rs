@@ -1,12 +1,13 @@
 //! Three nodes with old messages on their disks, and the measured cost of each event.
 
 use biplane_simulator::disk::CrashMode;
-use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::machine::{Answer, PollFrom, Reader};
 use biplane_simulator::play::Play;
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{Codec as _, TlvBuilder, TlvKind, Verify};
 
 use super::{KB, MB};
+use crate::requests;
 use crate::site::{Site, group, link};
 
 pub(super) const NODES: [u8; 3] = [0, 1, 2];
@@ -182,19 +183,7 @@ impl Archive {
 
     /// Asks node 0 for messages that exist; the token for [`Self::polled`].
     pub(super) fn begin_poll(&mut self, partition: u32, from: PollFrom, count: u32) -> u64 {
-        let query = PollCall {
-            consumer: 1,
-            as_group: false,
-            from,
-            count,
-            auto_commit: false,
-            primary_only: false,
-        };
-        let call = Call::Poll {
-            group: group(partition),
-            reader: Reader::ROOT,
-            query,
-        };
+        let call = requests::poll(group(partition), Reader::ROOT, 1, from, count);
         self.site.play.call(0, call)
     }
 

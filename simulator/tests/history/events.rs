@@ -2,12 +2,11 @@
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::machine::PollFrom;
-use biplane_wire::request::UpdateTopic;
-use biplane_wire::{Codec as _, Name, Operation, Options, TlvBuilder, TlvKind};
+use biplane_wire::{Operation, TlvKind};
 
 use super::archive::{Archive, Cost, LARGE, NODES, Topic, segments};
 use super::{KB, MB, MIB};
-use crate::site::FIRST;
+use crate::requests;
 
 const HISTORY: u64 = 3 * MB;
 const MISSED: u64 = 2 * MB;
@@ -177,19 +176,12 @@ fn refill(archive: &mut Archive) -> Cost {
 
 fn retention(archive: &mut Archive) -> Cost {
     let limit = held_bytes(archive) - 3 * MIB;
-    let mut options = TlvBuilder::default();
-    options.option("max_topic_size", TlvKind::U64, &limit.to_le_bytes());
-    let update = UpdateTopic {
-        stream: FIRST,
-        topic: FIRST,
-        name: Name::new("a").expect("a short name"),
-        options: Options::parse(options.bytes()).expect("options"),
-    };
+    let update = requests::update_topic("max_topic_size", TlvKind::U64, &limit.to_le_bytes());
     let admin = archive.site.log_in();
     on_cold_disks(archive, |archive| {
         archive
             .site
-            .change(&admin, Operation::UpdateTopic, update.encode());
+            .change(&admin, Operation::UpdateTopic, update.clone());
         // One interval of the cleaner.
         archive.site.play.run(62_000);
         assert!(held_bytes(archive) < limit + 2 * MIB);

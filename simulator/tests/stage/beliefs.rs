@@ -4,10 +4,11 @@
 use biplane_simulator::disk::{CrashMode, FolderSlip};
 use biplane_simulator::planes::Mishap;
 use biplane_vsr::mutation::{self, Bug, COMPILED_IN};
-use biplane_wire::request::{DeleteSegments, StreamRequest, TopicRequest, UpdateTopic};
-use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, TlvBuilder, TlvKind};
+use biplane_wire::request::{DeleteSegments, StreamRequest, TopicRequest};
+use biplane_wire::{Codec as _, GroupId, Operation, TlvKind};
 
 use super::{FIRST, Stage, WAIT_TIMEOUT, partition, perform_seeds};
+use crate::requests;
 
 pub(super) const TINY: &[&str] = &["tiny=true"];
 /// With tiny limits it holds seven messages.
@@ -47,15 +48,8 @@ fn set_expiry(stage: &mut Stage, seconds: u64) {
 }
 
 pub(super) fn set_option(stage: &mut Stage, key: &str, value: &str) {
-    let mut options = TlvBuilder::default();
-    options.option(key, TlvKind::STRING, value.as_bytes());
-    let update = UpdateTopic {
-        stream: FIRST,
-        topic: FIRST,
-        name: Name::new("a").unwrap(),
-        options: Options::parse(options.bytes()).unwrap(),
-    };
-    stage.request(Operation::UpdateTopic, &update.encode());
+    let body = requests::update_topic(key, TlvKind::STRING, value.as_bytes());
+    stage.request(Operation::UpdateTopic, &body);
 }
 
 #[test]

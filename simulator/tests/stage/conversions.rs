@@ -4,11 +4,9 @@
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::mutations::Bug;
 use biplane_simulator::play::Play;
-use biplane_wire::request::UpdateTopic;
-use biplane_wire::{Codec as _, Name, Operation, Options, TlvBuilder, TlvKind};
 
-use super::beliefs::assert_caught_with;
-use super::{FIRST, Stage, WAIT_TIMEOUT, partition, perform_seeds};
+use super::beliefs::{assert_caught_with, set_option};
+use super::{Stage, WAIT_TIMEOUT, partition, perform_seeds};
 
 /// More than the disk requests of one node for a conversion.
 const STEPS: u64 = 48;
@@ -37,15 +35,7 @@ impl Stage {
         self.store(2);
         // The messages are then synced, so that no fault may lose them.
         self.play.run(6_000);
-        let mut options = TlvBuilder::default();
-        options.option("durability", TlvKind::STRING, b"persisted");
-        let update = UpdateTopic {
-            stream: FIRST,
-            topic: FIRST,
-            name: Name::new("a").expect("a short name"),
-            options: Options::parse(options.bytes()).expect("options built here"),
-        };
-        self.request(Operation::UpdateTopic, &update.encode());
+        set_option(self, "durability", "persisted");
     }
 
     #[track_caller]

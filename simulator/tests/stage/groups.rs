@@ -2,15 +2,15 @@
 
 use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
 use biplane_vsr::mutation::Bug;
-use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup, StoreConsumerOffset};
+use biplane_wire::request::{ConsumerGroupRequest, CreateConsumerGroup};
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
-    AckLevel, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name, Operation,
-    OptionalPartition, Verify,
+    ClientId, Codec as _, ConsumerKind, GroupId, Identifier, Name, Operation, Verify,
 };
 
 use super::beliefs::assert_caught_with;
 use super::{FIRST, Stage, partition};
+use crate::requests;
 
 const MESSAGES: u32 = 10;
 /// Turns, of about 50 ms each, that a member works on a message.
@@ -92,19 +92,8 @@ impl Member {
     }
 
     pub(super) fn store(&self, stage: &mut Stage, offset: u64) {
-        let id = Identifier::Numeric(self.group);
-        let store = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Group,
-                id,
-            },
-            stream: FIRST,
-            topic: FIRST,
-            partition: OptionalPartition(Some(0)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        self.write(stage, Operation::StoreConsumerOffset, store.encode());
+        let body = requests::store_offset(partition(), ConsumerKind::Group, self.group, offset);
+        self.write(stage, Operation::StoreConsumerOffset, body);
     }
 
     /// Polls, works or stores. Returns the offset that it has finished.

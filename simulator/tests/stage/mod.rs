@@ -21,17 +21,18 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::machine::{Answer, Call, PollFrom, Reader};
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::play::Play;
 use biplane_simulator::{Verdict, overrides, report};
-use biplane_wire::request::{CreateStream, CreateTopic, StoreConsumerOffset, TopicRequest};
-use biplane_wire::response::{PolledMessages, SendConfirmations};
+use biplane_wire::request::{CreateStream, CreateTopic, TopicRequest};
+use biplane_wire::response::SendConfirmations;
 use biplane_wire::{
-    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
-    Name, Operation, OptionalPartition, Options, Partitioning, SendMessages, SendMetadata,
-    TlvBuilder, TlvKind, Verify,
+    ClientId, Codec as _, ConsumerKind, GroupId, Identifier, Name, Operation, Options,
+    Partitioning, TlvBuilder, TlvKind,
 };
+
+use crate::requests;
 
 /// Milliseconds after which a script gives up waiting.
 pub(crate) const WAIT_TIMEOUT: u64 = 20_000;
@@ -256,18 +257,8 @@ impl Stage {
     }
 
     fn message_by(&mut self, partitioning: Partitioning<'_>) -> (u128, Vec<u8>) {
-        let (id, mut batch) = (self.next().into(), BatchBuilder::new());
-        batch.push(id, 1, &[7; 32], &[]).expect("a small batch");
-        let metadata = SendMetadata {
-            stream: FIRST,
-            topic: FIRST,
-            partitioning,
-            messages_count: 1,
-        };
-        (
-            id,
-            SendMessages::encode(&metadata, &batch.finish().expect("a small batch")),
-        )
+        let id = self.next().into();
+        (id, requests::send(0, 0, partitioning, id, &[7; 32]))
     }
 
     /// The id of a new message, and a call that sends it to a node.
@@ -298,18 +289,8 @@ impl Stage {
 
     #[track_caller]
     pub(crate) fn store(&mut self, offset: u64) {
-        let store = StoreConsumerOffset {
-            consumer: Consumer {
-                kind: ConsumerKind::Consumer,
-                id: Identifier::Numeric(CONSUMER),
-            },
-            stream: FIRST,
-            topic: FIRST,
-            partition: OptionalPartition(Some(0)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        self.request(Operation::StoreConsumerOffset, &store.encode());
+        let body = requests::store_offset(partition(), ConsumerKind::Consumer, CONSUMER, offset);
+        self.request(Operation::StoreConsumerOffset, &body);
     }
 
     /// Offsets and ids of the messages that a node serves; `None` if it refuses.
@@ -320,38 +301,14 @@ impl Stage {
         count: u32,
     ) -> Option<Vec<(u64, u128)>> {
         let (client, _) = self.login(node)?;
-        let query = PollCall {
-            consumer: CONSUMER,
-            as_group: false,
-            from,
-            count,
-            auto_commit: from == PollFrom::Next,
-            primary_only: false,
-        };
-        let (group, reader) = (partition(), Reader { client, user_id: 0 });
-        let token = self.play.call(
-            node,
-            Call::Poll {
-                group,
-                reader,
-                query,
-            },
-        );
-        let body = match self.wait(token) {
-            Some(Answer::Polled { status: 0, body }) => body,
-            Some(Answer::Polled { .. }) => return None,
-            _ => return self.logins.remove(&node).and(None),
-        };
-        let (polled, mut read) = (PolledMessages::decode(&body).expect("messages"), Vec::new());
-        for batch in polled.batches(Verify::Checksums) {
-            let batch = batch.expect("a batch");
-            read.extend(
-                batch
-                    .frames()
-                    .map(|it| (batch.offset_of(&it), it.header.id())),
-            );
+        let reader = Reader { client, user_id: 0 };
+        let call = requests::poll(partition(), reader, CONSUMER, from, count);
+        let token = self.play.call(node, call);
+        match self.wait(token) {
+            Some(Answer::Polled { status: 0, body }) => Some(requests::polled(&body)),
+            Some(Answer::Polled { .. }) => None,
+            _ => self.logins.remove(&node).and(None),
         }
-        Some(read)
     }
 
     /// Everything that a node serves.

@@ -92,30 +92,19 @@ impl Attempt {
 }
 
 #[cfg(test)]
+#[path = "../../tests/support/dump.rs"]
+mod dump;
+
+#[cfg(test)]
 mod tests {
     use biplane_wire::{ClusterId, GroupId, Manifest, Op, View};
 
+    use super::dump::golden;
     use super::*;
     use crate::Offer;
     use crate::puller::fetch::Download;
 
     const NONCE: u128 = 0xf0e0_d0c0_b0a0_9080_7060_5040_3020_1000;
-
-    /// Bytes of a dump in which `[00×n]` stands for n zero bytes.
-    fn golden(dump: &str) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for word in dump.split_whitespace() {
-            if let Some(run) = word.strip_prefix("[00×") {
-                let count: usize = run.trim_end_matches(']').parse().expect("a number");
-                bytes.resize(bytes.len() + count, 0);
-                continue;
-            }
-            for at in (0..word.len()).step_by(2) {
-                bytes.push(u8::from_str_radix(&word[at..at + 2], 16).expect("hex"));
-            }
-        }
-        bytes
-    }
 
     #[test]
     fn requests_are_the_frames_of_the_specification() {

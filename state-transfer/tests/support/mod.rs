@@ -2,6 +2,8 @@
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
+mod dump;
+
 use std::sync::Arc;
 
 use biplane_state_transfer::{
@@ -15,27 +17,13 @@ use biplane_wire::{
     RequestStateTransferHeader, View, decode_replica,
 };
 
+pub(crate) use self::dump::golden;
+
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x1122_3344_5566_7788_9900_aabb_ccdd_eeff);
 pub(crate) const SERVER: ReplicaId = ReplicaId(0);
 pub(crate) const PULLER: ReplicaId = ReplicaId(2);
 /// Its primary of three replicas is replica 0.
 pub(crate) const VIEW: View = View(3);
-
-/// Bytes of a dump in which `[00×n]` stands for n zero bytes.
-pub(crate) fn golden(dump: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for word in dump.split_whitespace() {
-        if let Some(run) = word.strip_prefix("[00×") {
-            let count: usize = run.trim_end_matches(']').parse().expect("a number");
-            bytes.resize(bytes.len() + count, 0);
-            continue;
-        }
-        for at in (0..word.len()).step_by(2) {
-            bytes.push(u8::from_str_radix(&word[at..at + 2], 16).expect("hex"));
-        }
-    }
-    bytes
-}
 
 pub(crate) fn golden_message(dump: &str) -> Message {
     Message::from_bytes(&golden(dump)).expect("a frame")
@@ -515,4 +503,12 @@ pub(crate) fn started(node: &mut Node, source: &mut Source) -> Message {
 pub(crate) fn nonce_of(ask: &Message) -> u128 {
     ask.header::<biplane_wire::RequestStateTransferHeader>()
         .nonce()
+}
+
+pub(crate) fn node_and_partition() -> (Node, Source) {
+    let segments = [(0, pattern(40, 1)), (20, pattern(20, 2))];
+    (
+        Node::new(partition_group(), 7),
+        Source::partition(&segments, &pattern(10, 3)),
+    )
 }

@@ -240,16 +240,12 @@ fn oldest_fences_go_when_there_are_more_than_slots() {
     assert_eq!(left, [ClientId(4), ClientId(5)]);
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Test vectors 17.11 of the specification.
 #[test]
 fn empty_tables_match_the_test_vectors() {
     let table = ClientTable::new(8);
     assert_eq!(
-        hex(&table.encode()),
+        hex::encode(table.encode()),
         "494354330000000000000000810bd9ed67e71288"
     );
     let older = [
@@ -268,7 +264,7 @@ fn empty_tables_match_the_test_vectors() {
     });
     let expected = "494354330000000001000000100f0e0d0c0b0a09080706050403020107000000000000000100\
         00002a000000000000000000000000000000000000000000000000000000bb43832ab0ee012f";
-    assert_eq!(hex(&fenced.encode()), expected);
+    assert_eq!(hex::encode(fenced.encode()), expected);
 }
 
 /// The test vector of chapter 04 section 8.5 of the specification: one session and one fence.
@@ -298,14 +294,18 @@ fn table_with_a_session_and_a_fence_matches_the_test_vector() {
     });
     let bytes = table.encode();
     assert_eq!(bytes.len(), 389);
-    assert_eq!(hex(&bytes[381..]), "a0879426b0d0ed8a");
-    assert_eq!(hex(&bytes[..8]), "4943543301000000");
-    assert_eq!(hex(&bytes[60..65]), "0100010000", "one reply of 256 bytes");
+    assert_eq!(hex::encode(&bytes[381..]), "a0879426b0d0ed8a");
+    assert_eq!(hex::encode(&bytes[..8]), "4943543301000000");
+    assert_eq!(
+        hex::encode(&bytes[60..65]),
+        "0100010000",
+        "one reply of 256 bytes"
+    );
     // The same without the fence section is the older layout.
     let mut older = bytes[..321].to_vec();
     older[..4].copy_from_slice(b"ICT2");
     older.extend_from_slice(&xxh3(&older).to_le_bytes());
-    assert_eq!(hex(&older[321..]), "8d8aa64313c6b3ee");
+    assert_eq!(hex::encode(&older[321..]), "8d8aa64313c6b3ee");
     let decoded = ClientTable::decode(&older, 8).expect("the older layout");
     assert_eq!((decoded.len(), decoded.fences().count()), (1, 0));
     let decoded = ClientTable::decode(&bytes, 8).expect("our own");

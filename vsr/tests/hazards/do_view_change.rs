@@ -7,7 +7,7 @@ use biplane_wire::{Checksum, Op, PrepareHeader, Suffix, View};
 use super::last_vote;
 use crate::support;
 use crate::support::solo::Solo;
-use crate::support::{Cluster, Kind, frames};
+use crate::support::{Cluster, Kind, USED, frames};
 
 /// H17: after the log was cut and refilled the vote describes what is there now.
 #[test]
@@ -178,13 +178,9 @@ fn damaged_entry_is_neither_denied_nor_offered() {
         LogEntry::Damaged(Op(3)),
         LogEntry::Damaged(Op(4)),
     ];
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let boot = biplane_vsr::Boot {
         log: entries,
-        ..biplane_vsr::Boot::empty(start)
+        ..biplane_vsr::Boot::empty(USED)
     };
     let mut replica = Solo::open(support::config(Kind::Metadata, 2, 3), boot);
     assert_eq!(

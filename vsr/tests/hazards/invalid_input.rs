@@ -5,7 +5,7 @@ use biplane_wire::{Checksum, Op, View};
 
 use crate::support;
 use crate::support::solo::Solo;
-use crate::support::{Kind, frames};
+use crate::support::{Kind, USED, frames};
 
 /// H32: no frame of a peer can stop a replica by its numbers.
 #[test]
@@ -64,13 +64,9 @@ fn h33_far_prepare_is_not_held() {
 #[test]
 fn boot_refuses_what_contradicts_itself() {
     let log = frames::chain(0, 1, 3, Checksum::ZERO, 1);
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let config = || support::config(Kind::Metadata, 0, 3);
     let open = |boot| Replica::open(config(), boot).map(|_| ());
-    let base = || biplane_vsr::Boot::empty(start);
+    let base = || biplane_vsr::Boot::empty(USED);
     let bad = biplane_vsr::Boot {
         view: View(1),
         log_view: View(2),

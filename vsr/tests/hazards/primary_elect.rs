@@ -1,13 +1,13 @@
 //! What a primary-elect does from the merge until its view has started.
 
 use biplane_vsr::mutation::Bug;
-use biplane_vsr::{Ignored, Ingest, LogEntry, NeedKind, Start, Status};
+use biplane_vsr::{Ignored, Ingest, LogEntry, NeedKind, Status};
 use biplane_wire::{Checksum, Command, Op, View};
 
 use super::last_vote;
 use crate::support;
 use crate::support::solo::Solo;
-use crate::support::{Cluster, Kind, frames};
+use crate::support::{Cluster, Kind, USED, frames};
 
 /// H1: survivors that have only the header of a prepare form a nack quorum, and the view starts.
 #[test]
@@ -113,11 +113,7 @@ fn h12_sources_of_an_elect_are_ranked() {
     let log = frames::chain(0, 1, 5, Checksum::ZERO, 1);
     let mut config = support::config(Kind::Metadata, 1, 5);
     config.replica_count = 5;
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
-    let boot = biplane_vsr::Boot::empty(start);
+    let boot = biplane_vsr::Boot::empty(USED);
     let mut elect = Solo::open(config, boot);
     elect.tick(30);
     let full = [(Some(&log[4]), false, true), (Some(&log[3]), false, true)];
@@ -175,15 +171,11 @@ fn h15_log_view_moves_only_when_the_view_starts() {
 fn h18_first_vote_of_a_replica_counts() {
     let log = frames::chain(0, 1, 4, Checksum::ZERO, 1);
     let mut elect = Solo::restarted(1, 0, 0, &log[..3]);
-    let start = Start::Used {
-        await_transfer: false,
-        view_floor: View(0),
-    };
     let mut config = support::config(Kind::Metadata, 1, 5);
     config.replica_count = 5;
     let boot = biplane_vsr::Boot {
         log: log[..3].iter().cloned().map(LogEntry::Intact).collect(),
-        ..biplane_vsr::Boot::empty(start)
+        ..biplane_vsr::Boot::empty(USED)
     };
     let mut of_five = Solo::open(config, boot);
     elect.tick(30);

@@ -186,3 +186,16 @@ pub fn in_group(message: &Message, group: GroupId) -> Message {
     header.set_group(group);
     Message::sealed(header, &[])
 }
+
+/// The header of a prepare of view 0 from replica 0.
+pub fn header(variant: u64, op: u64, commit: u64, parent: Checksum) -> PrepareHeader {
+    let parts = PrepareParts {
+        view: 0,
+        replica: 0,
+        op,
+        commit,
+        parent,
+        variant,
+    };
+    *prepare(parts).header::<PrepareHeader>()
+}

@@ -69,6 +69,11 @@ pub struct Cluster {
 }
 
 pub const GROUP: GroupId = GroupId::METADATA;
+/// The start of a replica that has run before, and awaits no transfer.
+pub const USED: Start = Start::Used {
+    await_transfer: false,
+    view_floor: View(0),
+};
 
 pub fn config(kind: Kind, replica: u8, count: u8) -> Config {
     let metadata = kind == Kind::Metadata;
@@ -484,13 +489,7 @@ impl Cluster {
     }
 
     pub fn restart(&mut self, node: u8) {
-        self.restart_as(
-            node,
-            Start::Used {
-                await_transfer: false,
-                view_floor: View(0),
-            },
-        );
+        self.restart_as(node, USED);
     }
 
     pub fn restart_as(&mut self, node: u8, start: Start) {

@@ -4,7 +4,7 @@ use biplane_vsr::{Boot, Config, Ingest, Input, LogEntry, Output, Replica, Start}
 use biplane_wire::{Command, Message, Op, PrepareHeader, View};
 
 use super::node::TestPlane;
-use super::{Kind, config, frames};
+use super::{Kind, USED, config, frames};
 
 pub struct Solo {
     pub replica: Replica,
@@ -40,15 +40,11 @@ impl Solo {
 
     /// Replica `replica` of three after a restart, recovering, with this journal.
     pub fn restarted(replica: u8, view: u32, log_view: u32, log: &[Message]) -> Self {
-        let start = Start::Used {
-            await_transfer: false,
-            view_floor: View(0),
-        };
         let boot = Boot {
             view: View(view),
             log_view: View(log_view),
             log: log.iter().cloned().map(LogEntry::Intact).collect(),
-            ..Boot::empty(start)
+            ..Boot::empty(USED)
         };
         Self::open(config(Kind::Metadata, replica, 3), boot)
     }

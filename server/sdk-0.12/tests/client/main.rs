@@ -15,6 +15,8 @@ mod operations;
 mod pauses;
 #[path = "../../../tests/support/procedures.rs"]
 mod procedures;
+#[path = "../../../tests/support/replacements.rs"]
+mod replacements;
 #[path = "../../../../wire/tests/support/seeds_v12.rs"]
 mod seeds;
 mod site;

@@ -9,6 +9,8 @@ use iggy::prelude::*;
 use rustix::process::Signal;
 
 use crate::site::{Site, Way, program};
+use crate::support::ports::ClaimedPort;
+use crate::support::proxy::Proxy;
 use crate::support::raw_client::{RawClient, send_body};
 use crate::{PASSWORD, USER, create_topic, id, message, number, stored, wait_until};
 
@@ -136,22 +138,15 @@ async fn a_rolling_upgrade_serves_the_new_protocol_once_the_last_old_node_has_st
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_front_address_that_leads_to_the_leader_serves_every_link() {
-    let front = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = front.local_addr().unwrap();
+    let front = ClaimedPort::any();
+    let address = front.address;
     let keys = format!(
         "[cluster]\nfront = {{ host = '127.0.0.1', ports.tcp = {} }}\n",
         address.port()
     );
     let site = Site::start_with(3, Way::Tcp, program("BIPLANE_BINARY"), &keys);
     let leader = site.nodes.address(site.leader());
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = front.accept().await {
-            let mut node = tokio::net::TcpStream::connect(leader).await.unwrap();
-            tokio::spawn(
-                async move { tokio::io::copy_bidirectional(&mut client, &mut node).await },
-            );
-        }
-    });
+    let _proxy = Proxy::start(address.port(), leader.port());
     let client =
         IggyClient::from_connection_string(&format!("iggy://iggy:iggy@{address}")).unwrap();
     client.connect().await.unwrap();

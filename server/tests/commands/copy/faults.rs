@@ -11,7 +11,7 @@ use super::scene::{assert_copied, consumers, copy, messages, pins, record};
 use crate::commands::site::{Site, numbers, printed};
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 /// A cluster that commands reach at any of its nodes.
 fn three_nodes() -> Site {
@@ -27,9 +27,7 @@ fn count(site: &Site) -> u64 {
 fn wait_for_more(site: &Site) {
     let before = count(site);
     wait_until("more copied messages", LIMIT, || {
-        (count(site) > before + 200)
-            .then_some(())
-            .ok_or(before.to_string())
+        ensure(count(site) > before + 200, before.to_string())
     });
 }
 
@@ -86,7 +84,7 @@ fn two_runs_under_load_survive_a_failover_on_either_side() {
     assert_copied((&old, "s/t"), (&new, "s/t"));
     assert_eq!(consumers(&new, "s/t")["g"], consumers(&old, "s/t")["g"]);
     wait_until("the end of the offsets", LIMIT, || {
-        (pins(&old, "s/t") == 0).then_some(()).ok_or(String::new())
+        ensure(pins(&old, "s/t") == 0, String::new())
     });
 }
 

@@ -1,7 +1,7 @@
 //! Copies through a relay that answers as Apache Iggy does when a read fails or is too large.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,6 +12,7 @@ use biplane_wire::{ClientCode, HEADER_SIZE, Message, RequestHeader};
 use super::scene::{REPLICATED, assert_copied, position, send, site_with, skip_offsets};
 use super::sources::{QUICK_RETENTION, expire};
 use crate::commands::site::{Site, assert_fails, printed};
+use crate::support::relay::listen;
 
 /// What the relay makes of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,11 +37,7 @@ fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 /// `choose` gets the number of earlier requests with this code.
 fn relay(node: SocketAddr, code: ClientCode, choose: fn(usize) -> Answer) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, count) = (
-        listener.local_addr().unwrap(),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let count = Arc::new(AtomicUsize::new(0));
     let serve = move |mut client: TcpStream, count: &AtomicUsize| -> io::Result<()> {
         let mut server = TcpStream::connect(node)?;
         loop {
@@ -71,13 +68,10 @@ fn relay(node: SocketAddr, code: ClientCode, choose: fn(usize) -> Answer) -> Soc
             client.write_all(&reply)?;
         }
     };
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let count = Arc::clone(&count);
-            thread::spawn(move || serve(client, &count));
-        }
-    });
-    address
+    listen(move |client| {
+        let count = Arc::clone(&count);
+        thread::spawn(move || serve(client, &count));
+    })
 }
 
 fn copy(site: &Site, target: &str, code: ClientCode, choose: fn(usize) -> Answer) -> Output {

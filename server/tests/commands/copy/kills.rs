@@ -2,8 +2,8 @@
 //! two reads leaves the same state as one at the next write.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -18,6 +18,7 @@ use super::scene::{
 use crate::commands::site::Site;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
+use crate::support::relay::Acceptor;
 
 /// A write that the relay has held back.
 struct Held {
@@ -38,12 +39,11 @@ struct State {
     /// The writes that pass before one is held.
     countdown: AtomicI64,
     held: Mutex<Option<Held>>,
-    is_closed: AtomicBool,
 }
 
 /// Carries the HTTP and the TCP port of a single node, under their numbers at another address.
 struct Relay {
-    fronts: [SocketAddr; 2],
+    fronts: [Acceptor; 2],
     state: Arc<State>,
 }
 
@@ -62,17 +62,12 @@ impl Relay {
         let state = Arc::<State>::default();
         let ports = site.cluster.ports(0);
         let fronts = [ports.http.address, ports.tcp.address].map(|back| {
-            let front = SocketAddr::from(([127, 0, 0, 2], back.port()));
-            let (listener, state) = (TcpListener::bind(front).unwrap(), Arc::clone(&state));
-            thread::spawn(move || {
-                let callers = listener.incoming().flatten();
-                for near in callers.take_while(|_| !state.is_closed.load(SeqCst)) {
-                    if let Ok(far) = TcpStream::connect(back) {
-                        carry(near, far, Arc::clone(&state));
-                    }
+            let state = Arc::clone(&state);
+            Acceptor::start(("127.0.0.2", back.port()), move |near| {
+                if let Ok(far) = TcpStream::connect(back) {
+                    carry(near, far, Arc::clone(&state));
                 }
-            });
-            front
+            })
         });
         Self { fronts, state }
     }
@@ -81,7 +76,7 @@ impl Relay {
     /// Returns `None` if the copy is complete before that write.
     fn kill_at(&self, index: i64, site: &Site, words: &str) -> Option<Held> {
         self.state.countdown.store(index, SeqCst);
-        let words = format!("topic copy {words} --address {}", self.fronts[0]);
+        let words = format!("topic copy {words} --address {}", self.fronts[0].address);
         let mut run = Background::start(&mut site.command(&words));
         let began = Instant::now();
         loop {
@@ -95,15 +90,6 @@ impl Relay {
             assert!(began.elapsed() < LIMIT, "{}", run.told());
             thread::sleep(Duration::from_millis(2));
         }
-    }
-}
-
-impl Drop for Relay {
-    fn drop(&mut self) {
-        self.state.is_closed.store(true, SeqCst);
-        self.fronts
-            .iter()
-            .for_each(|front| drop(TcpStream::connect(front)));
     }
 }
 

@@ -67,9 +67,7 @@ fn the_target_keeps_the_messages_of_a_group_at_the_start() {
     site.run("topic alter s u --retention 1s --yes");
     wait_until("the kept messages", LIMIT, || {
         assert_eq!(record(&site, "s/u")["messages_count"], 20);
-        let lag = site.json("lag s u");
-        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
-        is_held.then_some(()).ok_or(lag.to_string())
+        site.holds_messages("s u")
     });
 }
 

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use super::scene::{assert_copied, consumers, copy, inventory, send, send_to_all};
-use crate::commands::reach::forward;
 use crate::commands::site::{Site, assert_fails};
+use crate::support::relay::forward;
 
 #[track_caller]
 pub(super) fn assert_refused(sites: &[&Site], mut command: Command, code: i32, reason: &str) {

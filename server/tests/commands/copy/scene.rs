@@ -5,19 +5,16 @@ use std::fs;
 use std::ops::Range;
 use std::process::Command;
 
-use biplane_wire::request::PollMessages;
 use biplane_wire::response::PolledMessages;
-use biplane_wire::{
-    BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Identifier, Operation,
-    OptionalPartition, Partitioning, PollingKind, PollingStrategy, SendMessages, SendMetadata,
-    TlvBuilder, TlvField, Verify,
-};
+use biplane_wire::{BatchBuilder, ClientCode, Codec as _, Operation, TlvBuilder, TlvField, Verify};
 use serde_json::{Value, json};
 
-use crate::commands::site::{Site, printed};
+use crate::commands::site::Site;
+use crate::support::bodies::batch_body;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
-use crate::support::raw_client::RawClient;
-use crate::support::wait_until;
+use crate::support::files::copy_directory;
+use crate::support::raw_client::{RawClient, poll_body};
+use crate::support::{ensure, wait_until};
 
 /// In microseconds.
 pub(super) const HOUR: u64 = 3_600_000_000;
@@ -44,10 +41,6 @@ pub(super) fn copy(from: &Site, to: &Site, words: &str) -> Command {
     command
 }
 
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).unwrap()
-}
-
 fn client(site: &Site) -> RawClient {
     site.cluster.login(site.cluster.running()[0]).unwrap()
 }
@@ -66,13 +59,7 @@ fn send_with(client: &mut RawClient, topic: &str, partition: u32, numbers: Range
                 .push(id, origin, payload.as_bytes(), headers.bytes())
                 .unwrap();
         }
-        let metadata = SendMetadata {
-            stream: named("s"),
-            topic: named(topic),
-            partitioning: Partitioning::PartitionId(partition),
-            messages_count: numbers.len() as u32,
-        };
-        let body = SendMessages::encode(&metadata, &batch.finish().unwrap());
+        let body = batch_body("s", topic, partition, numbers.len(), batch);
         client.next_request();
         wait_until("a send", LIMIT, || {
             let sent = client.write(Operation::SendMessages, &body);
@@ -121,23 +108,9 @@ pub(super) fn messages(site: &Site, path: &str) -> Vec<Vec<Kept>> {
     let read = |partition| {
         let (mut kept, mut next) = (Vec::new(), 0);
         loop {
-            let poll = PollMessages {
-                consumer: Consumer {
-                    kind: ConsumerKind::Consumer,
-                    id: Identifier::Numeric(1),
-                },
-                stream: named(stream),
-                topic: named(topic),
-                partition: OptionalPartition(Some(partition)),
-                strategy: PollingStrategy {
-                    kind: PollingKind::Offset,
-                    value: next,
-                },
-                count: 100_000,
-                auto_commit: false,
-            };
+            let poll = poll_body(stream, topic, partition, next, 100_000);
             let body = wait_until("a poll", LIMIT, || {
-                let polled = client.read(ClientCode::PollMessages, &poll.encode());
+                let polled = client.read(ClientCode::PollMessages, &poll);
                 polled.map_err(|error| error.to_string())
             });
             let polled = PolledMessages::decode(&body).unwrap();
@@ -166,9 +139,7 @@ pub(super) fn assert_copied(source: (&Site, &str), target: (&Site, &str)) {
         let [source, target] = [source, target].map(|(site, path)| messages(site, path));
         assert!(source.iter().any(|it| !it.is_empty()));
         let counts = [&source, &target].map(|it| Vec::from_iter(it.iter().map(Vec::len)));
-        (source == target)
-            .then_some(())
-            .ok_or(format!("{counts:?}"))
+        ensure(source == target, format!("{counts:?}"))
     });
 }
 
@@ -234,13 +205,7 @@ pub(super) fn skip_offsets(site: &mut Site) {
     // A node does not trust the unsynced files of a copied folder.
     let (data, moved) = (site.cluster.data(0), site.cluster.folder().join("moved"));
     fs::rename(&data, &moved).unwrap();
-    printed(
-        Command::new("cp")
-            .arg("-a")
-            .args([&moved, &data])
-            .output()
-            .unwrap(),
-    );
+    copy_directory(&moved, &data);
     fs::remove_dir_all(moved).unwrap();
     site.cluster.start_all();
     site.cluster.wait_all_ready();
@@ -248,6 +213,6 @@ pub(super) fn skip_offsets(site: &mut Site) {
     site.cluster
         .wait("the report of skipped offsets", |cluster| {
             let losses = cluster.metric(0, "biplane_possible_losses_total")?;
-            (losses > 0.0).then_some(()).ok_or(String::new())
+            ensure(losses > 0.0, String::new())
         });
 }

@@ -1,7 +1,6 @@
 //! Copies from a backup, from a server of protocol 0.11, and from a source with retention.
 
 use std::fs;
-use std::process::Command;
 
 use super::refusals::assert_refused;
 use super::scene::{
@@ -9,24 +8,17 @@ use super::scene::{
     send_to_all, site_with, skip_offsets,
 };
 use crate::backup::mock_s3::MockS3;
-use crate::backup::site::{files, flip, listed};
+use crate::backup::site::{files, flip, listed, succeeds};
 use crate::commands::site::{Site, assert_fails, numbers, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const KEYS: [&str; 2] = [
     "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
     "ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA=",
 ];
 pub(super) const QUICK_RETENTION: &str = "[data_maintenance.messages]\ninterval = \"200ms\"";
-
-#[track_caller]
-fn succeeds(mut command: Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
-    text(&output)
-}
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
@@ -83,25 +75,25 @@ fn a_topic_is_restored_from_a_backup_and_continued_from_its_cluster() {
     };
     let generations = listed(&mut old.command(&format!("backup {}", folder.display())));
     let earlier = format!("s t --generation {}", generations.iter().min().unwrap());
-    succeeds(restore(&earlier));
+    succeeds(&mut restore(&earlier));
     assert_eq!(messages(&new, "s/t"), first);
     assert_eq!(
         record(&new, "s/t")["options"],
         record(&old, "s/t")["options"]
     );
-    succeeds(restore("s t"));
+    succeeds(&mut restore("s t"));
     assert_copied((&old, "s/t"), (&new, "s/t"));
     assert_eq!([0, 1].map(|id| position(&new, "s/t", "g", id)), [4, 4]);
     assert_refused(&[&new], restore(&earlier), 3, "an older backup");
     assert_refused(&[&new], restore("s none"), 1, "there is no topic");
     send_to_all(&old, "t", 3, 20..25);
-    assert!(succeeds(copy(&old, &new, "s t")).contains("Copied 15 messages"));
+    assert!(succeeds(&mut copy(&old, &new, "s t")).contains("Copied 15 messages"));
     assert_copied((&old, "s/t"), (&new, "s/t"));
 
     // A topic that was purged by mistake gets its messages back from a bucket.
-    succeeds(s3.serves(old.command("backup s3://bucket/prod")));
+    succeeds(&mut s3.serves(old.command("backup s3://bucket/prod")));
     old.run("topic purge s t --yes");
-    succeeds(s3.serves(old.command("topic copy s t --from-backup s3://bucket/prod")));
+    succeeds(&mut s3.serves(old.command("topic copy s t --from-backup s3://bucket/prod")));
     assert_copied((&old, "s/t"), (&new, "s/t"));
 
     let chunks = files(&folder)
@@ -156,7 +148,7 @@ fn an_encrypted_backup_needs_all_its_keys_and_arrives_as_plaintext() {
     fs::write(&config, keys).unwrap();
     let mut with_keys = restore();
     with_keys.arg("--config").arg(config);
-    assert!(succeeds(with_keys).contains("as plaintext"));
+    assert!(succeeds(&mut with_keys).contains("as plaintext"));
     assert_copied((&old, "s/t"), (&new, "s/t"));
 }
 
@@ -179,9 +171,9 @@ fn a_server_of_protocol_0_11_is_copied_with_its_groups() {
             .env("BIPLANE_FROM_PASSWORD", "iggy");
         command
     };
-    succeeds(command());
+    succeeds(&mut command());
     send_to_all(&old, "t", 2, 3000..3005);
-    assert!(succeeds(command()).contains("Copied 10 messages"));
+    assert!(succeeds(&mut command()).contains("Copied 10 messages"));
     assert_copied((&old, "s/t"), (&new, "s/t"));
     assert_eq!(
         record(&new, "s/t")["options"],
@@ -202,7 +194,7 @@ fn batches_fit_the_requests_of_the_target() {
         "s t --create",
         format!("{}\n", "x".repeat(999)).repeat(3000),
     );
-    succeeds(copy(&old, &new, "s t"));
+    succeeds(&mut copy(&old, &new, "s t"));
     assert_copied((&old, "s/t"), (&new, "s/t"));
     old.produce("s t", "x".repeat(2 << 20));
     let output = copy(&old, &new, "s t").output().unwrap();
@@ -216,9 +208,7 @@ pub(super) fn expire(site: &Site, topic: &str, flags: &str) {
     ));
     wait_until("the expiry", LIMIT, || {
         let record = record(site, &format!("s/{topic}"));
-        (record["messages_count"] == 0)
-            .then_some(())
-            .ok_or(record.to_string())
+        ensure(record["messages_count"] == 0, record.to_string())
     });
     site.run(&format!("topic alter s {topic} --retention forever --yes"));
 }
@@ -242,9 +232,10 @@ fn a_copy_stops_where_its_source_has_skipped_messages() {
     site.run("topic alter s t --retention 1s --yes");
     wait_until("the kept messages", LIMIT, || {
         let lag = site.json("lag s t");
-        (lag["consumers"][0]["held_bytes"].as_u64() > Some(0))
-            .then_some(())
-            .ok_or(lag.to_string())
+        ensure(
+            lag["consumers"][0]["held_bytes"].as_u64() > Some(0),
+            lag.to_string(),
+        )
     });
     expire(&site, "t", " --retention-mode strict");
     let refused = || {

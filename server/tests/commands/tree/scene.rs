@@ -1,7 +1,7 @@
 //! What the examples run against, and what is missing from it after each of them.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -11,6 +11,7 @@ use super::run::{Group, Run, Sink, nohup};
 use crate::commands::site::{Site, isolate, numbers, printed};
 use crate::settings::file_modes::readable_by_others;
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
+use crate::support::files::copy_directory;
 use crate::support::ports::HeldPorts;
 use crate::support::{TestFolder, wait_until};
 
@@ -44,16 +45,6 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) {
-    printed(
-        Command::new("cp")
-            .arg("-a")
-            .args([from, to])
-            .output()
-            .unwrap(),
-    );
-}
-
 impl Scene {
     pub(super) fn new() -> Self {
         let single = Site::start(1);
@@ -66,7 +57,7 @@ impl Scene {
         let folder = three.cluster.folder().to_owned();
         three.run(&format!("backup {}", folder.join("backup").display()));
         three.cluster.stop(&[2]);
-        copy(&three.cluster.data(2), &folder.join("stopped"));
+        copy_directory(&three.cluster.data(2), &folder.join("stopped"));
         three.cluster.start(2);
         three.cluster.wait_all_ready();
 
@@ -205,7 +196,7 @@ impl Scene {
             "{blocking}" => self.block_retention(),
             "{backup}" | "{stopped}" => {
                 let name = word.trim_matches(['{', '}']);
-                copy(
+                copy_directory(
                     &self.three.cluster.folder().join(name),
                     &place.path().join(name),
                 );

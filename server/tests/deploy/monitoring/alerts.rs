@@ -10,17 +10,17 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::promtool::{self, Discovery, MINUTES, Scrapes, extra_rows, two_clusters};
-use super::site::{SEGMENT, TOPICS, ensure};
+use super::site::{SEGMENT, TOPICS};
 use super::standby_gauges;
 use crate::agreement::command;
 use crate::backup::site::{Site, succeeds};
 use crate::deploy::deploy;
-use crate::support::Credential;
 use crate::support::deployment::{Deployment, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::raw_client::RawClient;
 use crate::support::shim::Shim;
 use crate::support::web_tls::Certificate;
+use crate::support::{Credential, ensure};
 
 fn scrapes(cluster: &mut Deployment) -> Scrapes {
     let page = |node| {
@@ -196,9 +196,7 @@ fn bad_hardware(fired: &mut Fired) {
         timers,
         ..Setup::new(3)
     });
-    for (variable, value) in shim.variables() {
-        cluster.set(2, variable, &value);
-    }
+    cluster.preload(2, &shim.variables());
     cluster.set_all("IGGY_MESSAGE_BUS_PEER_QUEUE_CAPACITY", "16");
     cluster.open_shop();
     cluster.create_topic("orders", "persisted");
@@ -302,9 +300,7 @@ fn backups(fired: &mut Fired) {
 fn hung_disk(fired: &mut Fired) {
     let shim = Shim::new();
     let node = &mut Deployment::new(Setup::new(1));
-    for (variable, value) in shim.variables() {
-        node.set(0, variable, &value);
-    }
+    node.preload(0, &shim.variables());
     node.set(0, "IGGY_PARTITION_SYNC_DELAY", "2s");
     node.open_shop();
     node.create_topic("orders", "replicated");

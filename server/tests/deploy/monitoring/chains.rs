@@ -8,9 +8,9 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;
 use time::{Duration, OffsetDateTime};
 
-use super::site::ensure;
 use crate::support::deployment::{Deployment, Listener, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::ensure;
 use crate::support::web_tls::{Authority, Certificate};
 
 const EXPIRY: &str = "biplane_certificate_expiry_timestamp_seconds{listener=\"cluster";
@@ -63,7 +63,7 @@ fn wait_verdict(cluster: &mut Deployment, node: usize, code: i32, reason: &str) 
         );
         ensure(
             output.status.code() == Some(code) && text(&output).contains(reason),
-            output,
+            text(&output),
         )
     });
 }
@@ -159,7 +159,7 @@ fn a_silent_peer_among_five_does_not_use_up_the_timeout_of_may_stop() {
     cluster.signal(4, Signal::STOP);
     cluster.wait("a yes", |cluster| {
         let output = run(cluster, 0, "may-stop --replica-id 0 --timeout 2s --config");
-        ensure(output.status.success(), output)
+        ensure(output.status.success(), text(&output))
     });
     cluster.signal(4, Signal::CONT);
 }

@@ -6,9 +6,11 @@ use biplane_wire::{
 };
 use serde_json::{Value, json};
 
-use super::site::{SEGMENT, TOPICS, ensure};
+use super::site::{SEGMENT, TOPICS};
+use crate::support::bodies::retention_json;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::ensure;
 use crate::support::raw_client::{RawClient, send_body};
 
 const GROUP: &str = "bill\"ing\n\u{1b}[2J";
@@ -229,10 +231,7 @@ fn requests_are_counted(
     cluster.call(
         "PUT",
         &format!("{TOPICS}/orders"),
-        &json!({
-            "name": "orders", "compression_algorithm": "none", "max_topic_size": 0,
-            "message_expiry": 3_600_000_000_u64,
-        }),
+        &retention_json("orders", 3_600_000_000_u64, 0),
     );
     cluster.send(raw, "orders", 1, &[9]);
     for node in cluster.all() {
@@ -241,8 +240,7 @@ fn requests_are_counted(
     let topics = std::thread::scope(|scope| {
         let tool = scope.spawn(|| json_of(cluster, backup, "topics --json"));
         while !tool.is_finished() {
-            raw.next_request();
-            let _ = raw.write(
+            let _ = raw.write_next(
                 Operation::SendMessages,
                 &send_body("shop", "orders", 1, 0, b"x"),
             );

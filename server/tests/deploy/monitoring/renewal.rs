@@ -7,14 +7,13 @@ use std::process::Output;
 
 use rustix::process::Signal;
 
-use super::site::ensure;
 use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::dev_cluster::text;
 use crate::support::raw_quic::RawQuic;
-use crate::support::unwrapped;
 use crate::support::web::WebAnswer;
 use crate::support::web_tls::{Authority, Certificate};
 use crate::support::{PASSWORD, USER, server};
+use crate::support::{ensure, unwrapped};
 
 const IP: &str = "127.0.0.1";
 
@@ -85,7 +84,7 @@ impl Deployment {
     fn wait_trusting(&mut self, host: &str, file: &Path, token: &str) -> String {
         self.wait("status over TLS", |it| {
             let output = it.status_trusting(host, file, token);
-            ensure(output.status.success(), &output).map(|()| unwrapped(&text(&output)))
+            ensure(output.status.success(), text(&output)).map(|()| unwrapped(&text(&output)))
         })
     }
 

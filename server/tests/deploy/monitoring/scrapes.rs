@@ -1,13 +1,14 @@
 //! What Prometheus makes of a node's metrics, with the token and the configuration of the manual.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::site::ensure;
 use crate::deploy::deploy;
+use crate::support::background::KillOnDrop;
 use crate::support::deployment::{Deployment, Setup};
+use crate::support::ensure;
 use crate::support::ports::HeldPorts;
 use crate::support::web::{self, WebRequest};
 use crate::support::web_tls::{Authority, Certificate};
@@ -56,15 +57,6 @@ fn the_token_of_the_manual_lasts_and_every_series_has_a_type() {
     }
 }
 
-struct Prometheus(Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs prometheus: scripts/test-long system"]
 fn prometheus_scrapes_with_the_configuration_of_the_manual() {
@@ -93,13 +85,9 @@ fn prometheus_scrapes_with_the_configuration_of_the_manual() {
         .current_dir(&folder)
         .stderr(Stdio::null())
         .spawn();
-    let _prometheus = Prometheus(started.expect("prometheus is installed"));
+    let _prometheus = KillOnDrop(started.expect("prometheus is installed"));
     node.wait("a scraped counter", |_| {
-        let request = WebRequest {
-            method: "GET",
-            target: "/api/v1/metadata?metric=http_requests_total",
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new("GET", "/api/v1/metadata?metric=http_requests_total", None);
         let known = web::send(address.parse().unwrap(), &request)?.text();
         ensure(known.contains(r#""type":"counter""#), known)
     });

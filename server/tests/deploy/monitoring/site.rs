@@ -8,15 +8,11 @@ use serde_json::{Value, json};
 use crate::support::deployment::{Deployment, success};
 use crate::support::raw_client::{RawClient, send_body};
 use crate::support::web::{self, WebRequest};
-use crate::support::{Credential, server};
+use crate::support::{ensure, server};
 
 pub(super) const TOPICS: &str = "/streams/shop/topics";
 /// One message of this size fills a segment.
 pub(super) const SEGMENT: usize = 1 << 20;
-
-pub(super) fn ensure(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| format!("{seen:?}"))
-}
 
 impl Deployment {
     pub(super) fn open_shop(&mut self) {
@@ -27,25 +23,11 @@ impl Deployment {
         self.call("POST", "/streams", &json!({ "name": "shop" }));
     }
 
-    fn bearer(&self) -> &str {
-        match &self.credential {
-            Credential::Token(token) => token,
-            Credential::Password => panic!("the shop is not open"),
-        }
-    }
-
     /// A request of the root user at node 0, which must succeed.
     pub(super) fn call(&mut self, method: &str, target: &str, body: &Value) -> Value {
         let body = body.to_string();
         let answer = self.wait(target, |it| {
-            let request = WebRequest {
-                method,
-                target,
-                bearer: Some(it.bearer()),
-                content_type: Some("application/json"),
-                body: Some(body.as_bytes()),
-                ..WebRequest::default()
-            };
+            let request = WebRequest::new(method, target, Some(it.access_token())).with_json(&body);
             let answer = web::send(it.ports(0).http.address, &request)?;
             ensure(![409, 503].contains(&answer.status), answer.text()).map(|()| answer)
         });
@@ -103,7 +85,7 @@ impl Deployment {
     }
 
     pub(super) fn scrape(&self, node: usize) -> Result<String, String> {
-        Ok(success(self.get(node, "/metrics", Some(self.bearer()))?)?.text())
+        Ok(success(self.get(node, "/metrics", Some(self.access_token()))?)?.text())
     }
 
     /// The sum of the series that begin so; an error without one.
@@ -135,7 +117,7 @@ impl Deployment {
             .args(words.split(' '))
             .arg(format!("--address={address}"));
         command
-            .env("BIPLANE_TOKEN", self.bearer())
+            .env("BIPLANE_TOKEN", self.access_token())
             .output()
             .unwrap()
     }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use biplane_wire::request::{CreateTopic, TopicRequest};
 use biplane_wire::response::SendConfirmations;
 use biplane_wire::{
-    BatchBuilder, ClientCode, Codec as _, ErrorCode, Identifier, Name, Operation, Options,
-    Partitioning, SendMessages, SendMetadata, TlvBuilder, TlvKind,
+    BatchBuilder, ClientCode, Codec as _, ErrorCode, Name, Operation, Options, TlvBuilder, TlvKind,
 };
 
 use crate::backup::site::STREAM;
+use crate::support::bodies::{batch_body, named};
 use crate::support::checker::{Checker, Duplicates, Jumps, Required};
 use crate::support::deployment::LIMIT;
 use crate::support::outages::Outages;
@@ -81,10 +81,6 @@ pub(super) struct Topic {
     removals: u32,
     /// The payload bytes of all acknowledged sends.
     bytes: u64,
-}
-
-fn named(name: &str) -> Identifier<'_> {
-    Identifier::named(name).expect("a name")
 }
 
 /// The code of an error reply.
@@ -188,8 +184,7 @@ impl Topic {
             name: Name::new(&self.name).expect("a name"),
             options: Options::parse(options.bytes()).expect("options"),
         };
-        client.next_request();
-        match client.write(Operation::CreateTopic, &request.encode()) {
+        match client.write_next(Operation::CreateTopic, &request.encode()) {
             Err(error) if code_of(&error) != Some(ErrorCode::TopicNameAlreadyExists.as_u32()) => {
                 return Err(error);
             }
@@ -254,16 +249,9 @@ impl Topic {
             let message_id = u128::from(length) << 64 | u128::from(number);
             batch.push(message_id, 1, &payload, &[]).unwrap();
         }
-        let metadata = SendMetadata {
-            stream: named(STREAM),
-            topic: named(&self.name),
-            partitioning: Partitioning::PartitionId(id),
-            messages_count: count as u32,
-        };
-        let body = SendMessages::encode(&metadata, &batch.finish().unwrap());
+        let body = batch_body(STREAM, &self.name, id, count as usize, batch);
         self.checker.on_send(Some(id), numbers.clone());
-        client.next_request();
-        let reply = client.write(Operation::SendMessages, &body);
+        let reply = client.write_next(Operation::SendMessages, &body);
         if matches!(reply, Err(RawError::Status(REFUSED))) {
             for number in numbers.clone() {
                 self.checker.on_refused(number).unwrap();

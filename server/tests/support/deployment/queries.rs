@@ -28,12 +28,7 @@ impl Deployment {
         target: &str,
         bearer: Option<&str>,
     ) -> Result<WebAnswer, String> {
-        let request = WebRequest {
-            method: "GET",
-            target,
-            bearer,
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new("GET", target, bearer);
         web::send(self.ports(node).http.address, &request)
     }
 
@@ -51,14 +46,7 @@ impl Deployment {
         body: &Value,
     ) -> Result<WebAnswer, String> {
         let body = body.to_string();
-        let request = WebRequest {
-            method: "POST",
-            target,
-            bearer,
-            content_type: Some("application/json"),
-            body: Some(body.as_bytes()),
-            ..WebRequest::default()
-        };
+        let request = WebRequest::new("POST", target, bearer).with_json(&body);
         web::send(self.ports(node).http.address, &request)
     }
 
@@ -76,12 +64,18 @@ impl Deployment {
         self.credential = Credential::Token(token);
     }
 
+    /// The token of [`Deployment::issue_access_token`].
+    pub(crate) fn access_token(&self) -> &str {
+        match &self.credential {
+            Credential::Token(token) => token,
+            Credential::Password => panic!("no token was issued"),
+        }
+    }
+
     /// Logs in over HTTP at `node`; [`Deployment::get_as_root`] uses that token from now on.
     pub(crate) fn renew_token(&mut self, node: usize) -> String {
         let answer = self.wait("an HTTP login", |this| success(this.http_login(node)?));
-        let json = answer.json();
-        let token = json["access_token"]["token"].as_str().expect("a token");
-        self.token.insert(token.to_owned()).clone()
+        self.token.insert(answer.token().expect("a token")).clone()
     }
 
     pub(crate) fn get_as_root(&self, node: usize, target: &str) -> Result<WebAnswer, String> {
@@ -106,6 +100,17 @@ impl Deployment {
         self.wait(&format!("node {node} to be ready"), |this| {
             success(this.get(node, "/health/ready", None)?)
         });
+    }
+
+    /// Waits until `node` reports a warning with this code, and returns its message.
+    pub(crate) fn wait_warning(&mut self, node: usize, code: &str) -> String {
+        self.wait(code, |this| {
+            let warnings = &this.report(node)?["warnings"];
+            let mut all = warnings.as_array().into_iter().flatten();
+            let found = all.find(|warning| warning["code"] == code);
+            let message = found.and_then(|warning| warning["message"].as_str());
+            message.map(str::to_owned).ok_or(warnings.to_string())
+        })
     }
 
     /// Waits for each running node in turn.

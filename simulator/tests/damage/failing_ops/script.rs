@@ -6,15 +6,10 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::overrides;
 use biplane_simulator::play::Play;
-use biplane_wire::request::{
-    CreateStream, CreateTopic, DeleteConsumerOffset, DeleteSegments, StoreConsumerOffset,
-};
-use biplane_wire::{
-    AckLevel, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name, Operation,
-    OptionalPartition, Options, TlvBuilder, TlvKind,
-};
+use biplane_wire::request::DeleteSegments;
+use biplane_wire::{Codec as _, GroupId, Identifier, Operation};
 
-use crate::damage::client::{Client, STREAM, partition};
+use crate::damage::client::{Client, STREAM};
 use crate::damage::scene::Batches;
 
 /// The node whose disk fails. It is the first primary, and a backup after its first restart.
@@ -141,16 +136,11 @@ impl Cluster {
     fn attempt(&mut self, step: Step) -> Option<()> {
         let play = &mut self.client.play;
         match step {
-            Step::CreateStream => {
-                let (name, options) = (Name::new("s").expect("a name"), Options::EMPTY);
-                let body = CreateStream { name, options }.encode();
-                self.client
-                    .request(GroupId::METADATA, Operation::CreateStream, &body)?;
-            }
+            Step::CreateStream => self.client.create_stream()?,
             Step::Create(topic) => self.create(topic)?,
             Step::Send(topic) => _ = self.acknowledged.insert(self.client.send(topic)?),
             Step::StoreOffset { topic, consumer } => self.store_offset(topic, consumer)?,
-            Step::DeleteOffset(topic) => self.delete_offset(topic)?,
+            Step::DeleteOffset(topic) => self.client.delete_offset(topic, 2)?,
             Step::DeleteSegment(topic) => self.delete_segment(topic)?,
             Step::Purge(topic) => self.remove_all(topic, Operation::PurgeTopic)?,
             Step::Delete(topic) => {
@@ -193,56 +183,16 @@ impl Cluster {
     }
 
     fn create(&mut self, topic: u32) -> Option<()> {
-        let durability = TOPICS[topic as usize];
-        let mut options = TlvBuilder::default();
-        for (key, value) in [
-            ("durability", durability),
-            ("accept_loss_on_crash", "true"),
-            ("consumer_offset_durability", durability),
-            ("segment_size", "1MiB"),
-        ] {
-            options.option(key, TlvKind::STRING, value.as_bytes());
-        }
         let name = format!("topic-{topic}");
-        let create = CreateTopic {
-            stream: STREAM,
-            partitions: 1,
-            name: Name::new(&name).expect("a name"),
-            options: Options::parse(options.bytes()).expect("options"),
-        };
-        let body = create.encode();
-        self.client
-            .request(GroupId::METADATA, Operation::CreateTopic, &body)?;
+        self.client.create_topic(&name, TOPICS[topic as usize])?;
         self.topics.insert(topic);
         Some(())
     }
 
     fn store_offset(&mut self, topic: u32, consumer: u32) -> Option<()> {
         let newest = self.acknowledged.iter().rfind(|it| it.0 == topic);
-        let store = StoreConsumerOffset {
-            consumer: plain_consumer(consumer),
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(0)),
-            offset: newest.expect("a send comes first").1,
-            ack: AckLevel::Quorum,
-        };
-        let (operation, body) = (Operation::StoreConsumerOffset, store.encode());
-        let reply = self.client.request(partition(topic), operation, &body);
-        reply.map(drop)
-    }
-
-    fn delete_offset(&mut self, topic: u32) -> Option<()> {
-        let delete = DeleteConsumerOffset {
-            consumer: plain_consumer(2),
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(0)),
-            ack: AckLevel::Quorum,
-        };
-        let (operation, body) = (Operation::DeleteConsumerOffset, delete.encode());
-        let reply = self.client.request(partition(topic), operation, &body);
-        reply.map(drop)
+        let offset = newest.expect("a send comes first").1;
+        self.client.store_offset(topic, consumer, offset)
     }
 
     fn delete_segment(&mut self, topic: u32) -> Option<()> {
@@ -289,11 +239,4 @@ impl Cluster {
 /// The folder of a topic's partition, without a final slash.
 pub(super) fn folder(topic: u32) -> String {
     format!("streams/0/topics/{topic}/partitions/0")
-}
-
-fn plain_consumer(id: u32) -> Consumer<'static> {
-    Consumer {
-        kind: ConsumerKind::Consumer,
-        id: Identifier::Numeric(id),
-    }
 }

@@ -1,19 +1,18 @@
 //! The requests of the removal scripts. Stream 0 has the topic that loses something, and stream 1
 //! a topic that must stay as it is.
 
-use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
+use biplane_simulator::machine::{Answer, Call, PollFrom, Reader};
 use biplane_wire::request::{
-    ConsumerGroupRequest, CreateConsumerGroup, CreateStream, CreateTopic, DeleteConsumerOffset,
-    DeleteSegments, PartitionsRequest, StoreConsumerOffset, StreamRequest, TopicRequest,
-    UpdateTopic,
+    ConsumerGroupRequest, CreateConsumerGroup, CreateStream, DeleteSegments, PartitionsRequest,
+    StreamRequest, TopicRequest,
 };
 use biplane_wire::response::PolledMessages;
 use biplane_wire::{
-    AckLevel, BatchBuilder, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name,
-    Operation, OptionalPartition, Options, Partitioning, SendMessages, SendMetadata, TlvBuilder,
-    TlvKind, Verify,
+    Codec as _, ConsumerKind, GroupId, Identifier, Name, Operation, Options, Partitioning, TlvKind,
+    Verify,
 };
 
+use crate::requests;
 use crate::stage::{FIRST, Stage};
 
 /// A partition of the first topic of a stream: the ids of the stream and the partition.
@@ -71,20 +70,9 @@ impl Request {
     fn encode(self, durability: &str, message: u128) -> (Operation, Vec<u8>) {
         let (stream, topic, id) = (FIRST, FIRST, Identifier::Numeric);
         let name = |stream: u32| Name::new(["a", "b"][stream as usize]).expect("a short name");
-        let consumer = |kind, number| Consumer {
-            kind,
-            id: id(number),
-        };
-        let store = |(stream, partition), consumer, offset| {
-            let store = StoreConsumerOffset {
-                consumer,
-                stream: id(stream),
-                topic,
-                partition: OptionalPartition(Some(partition)),
-                offset,
-                ack: AckLevel::Quorum,
-            };
-            (Operation::StoreConsumerOffset, store.encode())
+        let store = |partition, kind, number, offset| {
+            let body = requests::store_offset(group_of(partition), kind, number, offset);
+            (Operation::StoreConsumerOffset, body)
         };
         let of_topic = TopicRequest { stream, topic }.encode();
         let (count, group) = (1, FIRST);
@@ -98,7 +86,6 @@ impl Request {
             topic,
             group,
         };
-        let mut options = TlvBuilder::default();
         match self {
             Self::CreateStream(stream) => {
                 let (name, options) = (name(stream), Options::EMPTY);
@@ -106,21 +93,8 @@ impl Request {
                 (Operation::CreateStream, create.encode())
             }
             Self::CreateTopic(stream) => {
-                for (key, value) in [
-                    ("durability", durability),
-                    ("accept_loss_on_crash", "true"),
-                    ("consumer_offset_durability", durability),
-                    ("segment_size", "1048576"),
-                ] {
-                    options.option(key, TlvKind::STRING, value.as_bytes());
-                }
-                let create = CreateTopic {
-                    stream: id(stream),
-                    partitions: 2 - stream,
-                    name: name(0),
-                    options: Options::parse(options.bytes()).expect("built here"),
-                };
-                (Operation::CreateTopic, create.encode())
+                let body = requests::create_topic(stream, "a", 2 - stream, durability, "1048576");
+                (Operation::CreateTopic, body)
             }
             Self::CreatePartition => (Operation::CreatePartitions, of_partition.encode()),
             Self::CreateGroup(stream) => {
@@ -133,37 +107,24 @@ impl Request {
             }
             Self::JoinGroup => (Operation::JoinConsumerGroup, of_group.encode()),
             Self::Send((stream, partition)) => {
-                let mut batch = BatchBuilder::new();
                 let payload = format!("{PAYLOAD}{message:08}{:16}", "");
-                batch.push(message, 1, payload.as_bytes(), &[]).unwrap();
-                let metadata = SendMetadata {
-                    stream: id(stream),
-                    topic,
-                    partitioning: Partitioning::PartitionId(partition),
-                    messages_count: 1,
-                };
-                let body = SendMessages::encode(&metadata, &batch.finish().unwrap());
+                let to = Partitioning::PartitionId(partition);
+                let body = requests::send(stream, 0, to, message, payload.as_bytes());
                 (Operation::SendMessages, body)
             }
             Self::StoreOffset(partition, number, offset) => {
-                store(partition, consumer(ConsumerKind::Consumer, number), offset)
+                store(partition, ConsumerKind::Consumer, number, offset)
             }
             Self::StoreGroupOffset(partition, offset) => {
-                store(partition, consumer(ConsumerKind::Group, 0), offset)
+                store(partition, ConsumerKind::Group, 0, offset)
             }
             Self::DeleteStream => (Operation::DeleteStream, StreamRequest { stream }.encode()),
             Self::DeleteTopic => (Operation::DeleteTopic, of_topic),
             Self::DeletePartition => (Operation::DeletePartitions, of_partition.encode()),
             Self::DeleteGroup => (Operation::DeleteConsumerGroup, of_group.encode()),
             Self::DeleteOffset => {
-                let delete = DeleteConsumerOffset {
-                    consumer: consumer(ConsumerKind::Consumer, 1),
-                    stream,
-                    topic,
-                    partition: OptionalPartition(Some(1)),
-                    ack: AckLevel::Quorum,
-                };
-                (Operation::DeleteConsumerOffset, delete.encode())
+                let body = requests::delete_offset(self.group(), 1);
+                (Operation::DeleteConsumerOffset, body)
             }
             Self::DeleteSegment => {
                 let delete = DeleteSegments {
@@ -177,14 +138,8 @@ impl Request {
             Self::Purge => (Operation::PurgeTopic, of_topic),
             Self::Expire => {
                 let second = 1_000_000u64.to_le_bytes();
-                options.option("message_expiry", TlvKind::U64, &second);
-                let update = UpdateTopic {
-                    stream,
-                    topic,
-                    name: name(0),
-                    options: Options::parse(options.bytes()).expect("built here"),
-                };
-                (Operation::UpdateTopic, update.encode())
+                let body = requests::update_topic("message_expiry", TlvKind::U64, &second);
+                (Operation::UpdateTopic, body)
             }
         }
     }
@@ -226,20 +181,9 @@ impl Request {
 pub(super) fn poll(stage: &mut Stage, node: u8, partition: Partition) -> Option<Vec<u128>> {
     let (mut ids, mut from) = (Vec::new(), PollFrom::First);
     loop {
-        let query = PollCall {
-            consumer: 9,
-            as_group: false,
-            from,
-            count: 1_000,
-            auto_commit: false,
-            primary_only: false,
-        };
         let (client, _) = stage.login(node)?;
-        let call = Call::Poll {
-            group: group_of(partition),
-            reader: Reader { client, user_id: 0 },
-            query,
-        };
+        let reader = Reader { client, user_id: 0 };
+        let call = requests::poll(group_of(partition), reader, 9, from, 1_000);
         let token = stage.play.call(node, call);
         let Answer::Polled { status: 0, body } = stage.wait(token)? else {
             return stage.logins.remove(&node).and(None);
