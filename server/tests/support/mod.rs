@@ -28,6 +28,7 @@ pub(crate) mod raw_quic;
 pub(crate) mod readback;
 pub(crate) mod relay;
 pub(crate) mod replacements;
+pub(crate) mod sample;
 pub(crate) mod sdk;
 pub(crate) mod segments;
 pub(crate) mod server;
@@ -45,10 +46,7 @@ pub(crate) use random::Random;
 
 /// The seed of `test`: `BIPLANE_TEST_SEED`, else a fixed one. Prints how to run it again.
 pub(crate) fn seed(test: &str) -> u64 {
-    let asked = std::env::var("BIPLANE_TEST_SEED");
-    let seed = asked.map_or(1, |text| {
-        text.parse().expect("BIPLANE_TEST_SEED is a number")
-    });
+    let seed = sample::test_seed();
     println!(
         "seed {seed}; again with: BIPLANE_TEST_SEED={seed} cargo test --workspace --test server \
          -- --include-ignored {test}"

@@ -58,7 +58,7 @@ impl Peers {
         }
     }
 
-    /// Returns the largest prepare that every peer logs, and installs in a state transfer. Release
+    /// Returns the largest prepare that every peer logs, and installs in a state transfer.
     /// Apache Iggy has a limit of its own, whatever the limit on frames is.
     pub(crate) fn prepare_bytes_max(&self) -> usize {
         if self.all_support_large_prepares {

@@ -56,7 +56,7 @@ async fn a_seeded_mix_of_kills_wipes_and_stops() {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
     let seed = variable("BIPLANE_TEST_SEED").unwrap_or(now);
     eprintln!("BIPLANE_TEST_SEED={seed}");
-    let mut run = Run::start(3, Way::Tcp, seed % 2 == 0).await;
+    let mut run = Run::start(3, Way::Tcp, seed.is_multiple_of(2)).await;
     for round in 0..variable("FAILOVERS").unwrap_or(4) {
         let draw = biplane_wire::xxh3([seed, round].map(u64::to_le_bytes).as_flattened()) as usize;
         let (node, site) = (draw % 3, &mut run.site);
