@@ -45,6 +45,20 @@ fn linted(page: String) -> String {
     page
 }
 
+/// The file of rules with only those that `names` matches, which is `.*` or names between bars.
+/// No rule reads the result of another, and each costs `promtool` time.
+fn rules_named(names: &str) -> String {
+    const START: &str = "      - alert: Biplane";
+    let file = deploy("monitoring/alerts.yaml");
+    let mut parts = Vec::from_iter(file.split(START));
+    let head = parts[0];
+    parts.retain(|part| {
+        let matches = |name: &str| name == ".*" || part.starts_with(&format!("{name}\n"));
+        *part == head || names.split('|').any(matches)
+    });
+    parts.join(START)
+}
+
 /// The alerts that were seen to fire, without their prefix.
 #[derive(Default)]
 struct Fired(BTreeSet<&'static str>);
@@ -53,7 +67,6 @@ impl Fired {
     /// These alerts fire at some time, and no other that matches `quiet`.
     #[track_caller]
     fn expect(&mut self, moments: &[Scrapes], firing: &[&'static str], quiet: &str) {
-        let rules = deploy("monitoring/alerts.yaml");
         let fired = |names: &str, job: &str| {
             let labels = format!(r#"alertname=~"Biplane({names})",job="{job}""#);
             format!(r#"max_over_time(ALERTS{{alertstate="firing",{labels}}}[1h])"#)
@@ -75,14 +88,17 @@ impl Fired {
             })
         };
         let names = firing.join("|");
-        let seen = fired(&format!("{names}|{quiet}"), Discovery::Static.job());
+        let watched = format!("{names}|{quiet}");
+        let seen = fired(&watched, Discovery::Static.job());
         let seen = format!("max by (alertname) ({seen})");
-        let mut tests = vec![test(Discovery::Static.series(moments, &rules), seen, 1)];
+        let rules = rules_named(&watched);
+        let series = Discovery::Static.series(moments, &rules);
+        promtool::passes(&rules, &test(series, seen, 1));
         if !firing.is_empty() {
             let extra = extra_rows("alertname", |job| fired(&names, job));
-            tests.push(test(two_clusters(moments, &rules), extra, 0));
+            let rules = rules_named(&names);
+            promtool::passes(&rules, &test(two_clusters(moments, &rules), extra, 0));
         }
-        promtool::passes(&tests);
         self.0.extend(firing);
     }
 }

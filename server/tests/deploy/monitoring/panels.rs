@@ -34,9 +34,10 @@ fn each_panel_has_the_same_rows_under_a_service_monitor() {
     let mut cases = Vec::from_iter(queries.iter().map(|query| case(query, 0)));
     let wrong = r#"max without (instance) (biplane_ready{job="$job"})"#;
     cases.push(case(wrong, 2));
-    promtool::passes(&[json!({
+    let test = json!({
         "interval": "1m",
         "input_series": two_clusters(&[vec![page], vec![grown]], &dashboard),
         "promql_expr_test": cases,
-    })]);
+    });
+    promtool::passes(&deploy("monitoring/alerts.yaml"), &test);
 }

@@ -9,7 +9,6 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
-use crate::deploy::deploy;
 use crate::support::dev_cluster::text;
 
 pub(super) const MINUTES: usize = 30;
@@ -111,12 +110,11 @@ pub(super) fn extra_rows(grouping: &str, query: impl Fn(&str) -> String) -> Stri
     format!("count by ({grouping}) ({monitored}) - count by ({grouping}) ({plain})")
 }
 
-/// Runs these groups of tests with the alert rules.
+/// Runs a group of tests with these alert rules.
 #[track_caller]
-pub(super) fn passes(tests: &[Value]) {
+pub(super) fn passes(rules: &str, test: &Value) {
     let folder = tempfile::tempdir().unwrap();
-    let file = json!({ "rule_files": ["alerts.yaml"], "tests": tests });
-    let rules = deploy("monitoring/alerts.yaml");
+    let file = json!({ "rule_files": ["alerts.yaml"], "tests": [test] });
     fs::write(folder.path().join("alerts.yaml"), rules).unwrap();
     fs::write(folder.path().join("test.yaml"), file.to_string()).unwrap();
     let output = Command::new("promtool")
