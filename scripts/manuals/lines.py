@@ -22,6 +22,10 @@ CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frame
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
 STATUS = "biplane status --address 10.0.0.1:3000"
 PASSWORD = "root-password"
+# Its hash at the least cost that Argon2 allows.
+CHEAP_HASH = (
+    "$argon2id$v=19$m=8,t=1,p=1$c2FsdC1vZi10aGUtcm9vdA$QLQEuCelvNU12pYeU2IFaH/J4bccl90ZeLV0wrz8FO4"
+)
 # The distances of the ports of `biplane dev` from its base port.
 DEV_PORTS = [step + node for step in [0, 100, 200, 300, 1000] for node in range(3)]
 
@@ -68,7 +72,10 @@ def serve(box: Sandbox, *replicas: int) -> list[Job]:
 
 
 def single_node(box: Sandbox) -> Job:
+    """Each command logs in, which takes 60 ms with the hash that a first boot makes."""
     configure(box, "cluster.toml", 1)
+    (metadata := box.folder / "data/0/metadata").mkdir(parents=True)
+    (metadata / "root.user").write_text(f"iggy\n{CHEAP_HASH}\n")
     return serve(box, 0)[0]
 
 
@@ -491,8 +498,8 @@ CHAPTERS = [
     access,
     root_password,
     key_change,
-    operations,
     tls_cluster,
+    operations,
     tls_for_clients,
     new_address,
     one_node_to_three,

@@ -112,15 +112,41 @@ fn the_help_and_the_completions_know_every_command() {
     assert!(run(&["completions", "fish", "--json"]).starts_with('{'));
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn the_command_lines_of_the_released_manuals_keep_working() {
+fn run_released_manuals(quarter: usize) {
+    let source = read(&root().join("scripts/manuals/lines.py"));
+    let (_, list) = source.split_once("\nCHAPTERS = [").unwrap();
+    let chapters = list.split_once(",\n]").unwrap().0.split(',').map(str::trim);
     let folder = TestFolder::new();
     let mut script = Command::new(root().join("scripts/check-manuals"));
     script.arg(server::program_under_test());
+    script.args(chapters.skip(quarter).step_by(4));
     print!(
         "{}",
         printed(script.env("TMPDIR", folder.path()).output().unwrap())
     );
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_first_quarter_of_the_released_manuals_keeps_working() {
+    run_released_manuals(0);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_second_quarter_of_the_released_manuals_keeps_working() {
+    run_released_manuals(1);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_third_quarter_of_the_released_manuals_keeps_working() {
+    run_released_manuals(2);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_fourth_quarter_of_the_released_manuals_keeps_working() {
+    run_released_manuals(3);
 }
