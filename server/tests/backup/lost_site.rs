@@ -17,6 +17,7 @@ use super::standby::finish;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::raw_client::{RawClient, send_body};
+use crate::support::sample::sample;
 use crate::support::{Random, seed, wait_until};
 
 const REPLICATED: &str = TOPICS[1];
@@ -365,9 +366,8 @@ fn play(nodes: usize, standbys: usize, seed: u64) {
     let (running, end) = mpsc::channel();
     let producer = thread::spawn(move || produce(&addresses, &end));
     let victims = [Victim::Node, Victim::Cluster, Victim::Feed, Victim::Standby];
-    let mut strikes = victims
-        .map(|victim| [(victim, Fault::Kill), (victim, Fault::PowerCut)])
-        .concat();
+    let strikes = victims.map(|victim| [(victim, Fault::Kill), (victim, Fault::PowerCut)]);
+    let mut strikes = Vec::from_iter(sample(3, strikes.concat()));
     scene.wait_for_retention();
     scene.wait_until_current();
     while !strikes.is_empty() {
@@ -386,13 +386,13 @@ fn play(nodes: usize, standbys: usize, seed: u64) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn three_standbys_serve_their_claims_after_the_loss_of_a_single_node() {
     play(1, 3, seed("three_standbys_serve_their_claims"));
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn one_standby_serves_its_claims_after_the_loss_of_three_nodes() {
     play(3, 1, seed("one_standby_serves_its_claims"));
 }

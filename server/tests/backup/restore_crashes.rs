@@ -11,6 +11,7 @@ use super::site::{Site, TOPICS, program, succeeds};
 use super::standby::{assert_equal, back_up, finish};
 use super::standby_alone::{plain_restore, standby_at};
 use crate::support::dev_cluster::text;
+use crate::support::sample::{extent, sample};
 
 struct Crashes {
     power: Power,
@@ -60,13 +61,8 @@ impl Crashes {
     }
 }
 
-/// Each change comes with a power cut, after which the setting is off, and with a kill.
-fn cases() -> impl Iterator<Item = (usize, bool)> {
-    (0..).flat_map(|change| [(change, true), (change, false)])
-}
-
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn a_restore_goes_on_after_a_crash_at_any_change() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
@@ -75,7 +71,9 @@ fn a_restore_goes_on_after_a_crash_at_any_change() {
     let plain = plain_restore(&backup);
     let mut crashes = Crashes::of(Site::new(1));
     let data = crashes.target.cluster.data(0);
-    for (change, cuts_power) in cases() {
+    // Each change comes with a power cut, after which the setting is off, and with a kill.
+    let cases = (0_usize..).flat_map(|change| [(change, true), (change, false)]);
+    for (change, cuts_power) in sample(7, cases) {
         println!("change {change}, power cut: {cuts_power}");
         if !crashes.crash(crashes.target.restore(0, &backup), change, cuts_power) {
             break;
@@ -87,7 +85,8 @@ fn a_restore_goes_on_after_a_crash_at_any_change() {
         assert!(cuts_power || ending_with(&data, ".zst").len() == 2);
         fs::remove_dir_all(&data).unwrap();
     }
-    assert!(crashes.with_both_forms > 0);
+    // A sample may miss the few changes at which a segment has both forms.
+    assert!(crashes.with_both_forms >= extent(0, 1));
 }
 
 #[test]

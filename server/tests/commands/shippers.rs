@@ -10,12 +10,12 @@ use serde_json::json;
 use super::site::{Site, feed, printed};
 use crate::support::background::Background;
 use crate::support::ports::ClaimedPort;
+use crate::support::sample::extent;
 use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
 
 const PAGE: &str = include_str!("../../../docs/reference/http.md");
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
-const OUTAGE: Duration = Duration::from_secs(120);
 const LIMIT: Duration = Duration::from_secs(150);
 
 /// Saves the block whose first line names `file`, with these replacements.
@@ -50,7 +50,7 @@ fn the_producers_in_node_and_go_send_keyed_lines() {
 }
 
 #[test]
-#[ignore = "needs Alertmanager and syslog-ng: scripts/test-long system"]
+#[ignore = "needs Alertmanager and syslog-ng, sampled: scripts/test-long system"]
 fn shippers_lose_nothing_in_a_failover_and_an_outage() {
     let mut site = Site::start(3);
     site.run("topic create cafe alerts --partitions 3");
@@ -99,11 +99,12 @@ fn shippers_lose_nothing_in_a_failover_and_an_outage() {
     emit_for(Duration::from_secs(3));
     site.cluster.kill(&[primary]);
     emit_for(Duration::from_secs(6));
+    let outage = Duration::from_secs(extent(6, 120));
     // The shippers' node stays up without a majority, and then goes too.
     site.cluster.kill(&[(primary + 2) % 3]);
-    emit_for(OUTAGE / 2);
+    emit_for(outage / 2);
     site.cluster.kill(&[(primary + 1) % 3]);
-    emit_for(OUTAGE / 2);
+    emit_for(outage / 2);
     site.cluster.start_all();
     site.cluster.wait_all_ready();
     for topic in ["logs", "alerts"] {

@@ -22,6 +22,7 @@ use self::examples::{EXAMPLES, Example, Life, WITHOUT_JSON, is_server};
 use self::help::Help;
 use self::run::{Ending, Run, Sink};
 use self::scene::{KINDS, Scene};
+use crate::support::sample::sample;
 use crate::tidy::{read, report, root};
 
 /// Flags that make a command run on.
@@ -160,12 +161,11 @@ fn check_destruction(scene: &mut Scene, example: &Example) -> Result<(), String>
     Ok(())
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn every_command_behaves_as_it_is_classified() {
+/// The examples of a command stay together, because one may undo another.
+fn check_behavior(quarter: usize) {
     let mut scene = Scene::new();
     let mut problems = Vec::new();
-    for command in Help::of_all_commands() {
+    for command in Help::of_all_commands().into_iter().skip(quarter).step_by(4) {
         for example in examples_of(&command) {
             let mut results = Vec::new();
             match example.life {
@@ -196,6 +196,30 @@ fn every_command_behaves_as_it_is_classified() {
     report(&problems);
 }
 
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_first_quarter_of_the_commands_behaves_as_classified() {
+    check_behavior(0);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_second_quarter_of_the_commands_behaves_as_classified() {
+    check_behavior(1);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_third_quarter_of_the_commands_behaves_as_classified() {
+    check_behavior(2);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_fourth_quarter_of_the_commands_behaves_as_classified() {
+    check_behavior(3);
+}
+
 /// A command that runs on may print nothing until it is stopped.
 fn has_result(scene: &mut Scene, example: &Example) -> bool {
     match example.life {
@@ -221,11 +245,11 @@ fn check_full_disk(scene: &mut Scene, line: &str) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn every_command_fails_if_its_result_cannot_be_written() {
     let mut scene = Scene::new();
     let mut problems = Vec::new();
-    for command in Help::of_all_commands() {
+    for command in sample(9, Help::of_all_commands()) {
         for example in examples_of(&command) {
             if is_server(example.line) || !has_result(&mut scene, example) {
                 continue;

@@ -19,6 +19,7 @@ use crate::commands::site::Site;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::relay::Acceptor;
+use crate::support::sample::sample;
 
 /// A write that the relay has held back.
 struct Held {
@@ -222,15 +223,17 @@ fn a_copy_of_eight_partitions_survives_a_kill_at_every_write() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn a_copy_survives_a_kill_at_every_write_after_both_sides_have_skipped_offsets() {
     // Two targets for each write, of which there are fewer than this.
     const WRITES_MAX: i64 = 36;
+    let last = 2 * WRITES_MAX - 1;
+    let indexes = [vec![0], Vec::from_iter(sample(5, 1..last)), vec![last]].concat();
     let mut site = site_with(REPLICATED);
     site.run("topic create s t");
     send(&site, "t", 0, 0..4, 1);
     site.run("consume s t --group g --count 1");
-    for index in 0..2 * WRITES_MAX {
+    for index in &indexes {
         site.run(&format!("topic copy s t s u{index}"));
     }
     send(&site, "t", 0, 4..7, 2 * HOUR);
@@ -238,7 +241,7 @@ fn a_copy_survives_a_kill_at_every_write_after_both_sides_have_skipped_offsets()
     send(&site, "t", 0, 7..9, 2 * HOUR);
     site.run("consume s t --group g --count 4");
     let relay = Relay::start(&site);
-    for index in 0..2 * WRITES_MAX {
+    for index in indexes {
         let target = format!("u{index}");
         match relay.kill_at(index / 2, &site, &format!("s t s {target}")) {
             Some(held) => complete(&site, &target, held, index % 2 == 1),
