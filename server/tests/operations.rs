@@ -89,7 +89,7 @@ cases! {
     manual::restore_a_cluster: UnderLoad,
     #[ignore = "slow: scripts/test-thorough"]
     manual::restore_a_single_node: Never,
-    #[ignore = "slow: scripts/test-thorough"]
+    #[ignore = "sampled: scripts/test-thorough"]
     manual::rotate_the_secret: UnderLoad,
     manual::run_the_printed_cluster: Never,
     #[ignore = "slow: scripts/test-thorough"]
@@ -156,6 +156,6 @@ cases! {
     upgrade::an_old_topic_keeps_its_rule_until_its_retention_is_set: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::a_backup_of_an_earlier_release_is_continued: Never,
-    #[ignore = "slow: scripts/test-thorough"]
+    #[ignore = "sampled: scripts/test-thorough"]
     upgrade::backups_of_earlier_releases_restore: Never,
 }

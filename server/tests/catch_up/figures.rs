@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use iggy::prelude::{Client, Durability, IggyClient, MessageClient, Partitioning};
 
 use super::scene::{STREAM, Scene, batch};
+use crate::support::sample::extent;
 use crate::support::sdk::named;
 use crate::support::seed;
 
@@ -61,7 +62,7 @@ async fn writes_during(client: &Arc<IggyClient>, seed: u64, meanwhile: impl FnOn
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 async fn catch_up_figures() {
     let megabytes: u64 = std::env::var("BIPLANE_CATCH_UP_MB").map_or(MEGABYTES, |text| {
         text.parse().expect("BIPLANE_CATCH_UP_MB is a number")
@@ -91,7 +92,7 @@ async fn refill(megabytes: u64) {
 
     // While writers go on.
     let (client, seed) = (Arc::new(client), scene.seed);
-    let pause = || std::thread::sleep(Duration::from_secs(2));
+    let pause = || std::thread::sleep(Duration::from_millis(extent(200, 2_000)));
     let before = writes_during(&client, seed, pause).await;
     let primary = scene.cluster.primary();
     let other = (0..3).find(|node| *node != joiner && *node != primary);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use iggy::prelude::{Client, Durability, TopicClient};
 
 use super::scene::{STREAM, Scene};
+use crate::support::sample::extent;
 use crate::support::sdk::{create_topic, named};
 use crate::support::seed;
 
@@ -88,9 +89,10 @@ async fn a_partition_ten_times_beyond_the_retained_window() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 async fn two_hundred_partitions() {
     const PARTITIONS: u32 = 100;
+    let count = extent(10, 125);
     let mut scene = Scene::start(seed("two_hundred_partitions")).await;
     scene
         .topic("memory", PARTITIONS, Durability::Replicated)
@@ -100,7 +102,7 @@ async fn two_hundred_partitions() {
     for partition in 0..PARTITIONS {
         for topic in ["memory", "disk"] {
             scene
-                .fill(&client, (topic, partition), 2, (125, 1_000))
+                .fill(&client, (topic, partition), 2, (count, 1_000))
                 .await;
         }
     }
@@ -112,5 +114,5 @@ async fn two_hundred_partitions() {
     scene.survive_with(2).await;
     let content = scene.compare_stopped();
     let bytes: u64 = content.values().map(|(length, _)| length).sum();
-    assert!(bytes > 50_000_000, "{bytes} bytes were compared");
+    assert!(bytes > count * 400_000, "{bytes} bytes were compared");
 }

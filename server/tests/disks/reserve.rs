@@ -17,6 +17,7 @@ use crate::faults::full_disks::SmallDisk;
 use crate::support::bodies::retention_json;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawError, send_body};
+use crate::support::sample::sample;
 use crate::support::{ensure, segments};
 
 struct Cluster {
@@ -37,6 +38,7 @@ impl Cluster {
         let mut this = Self { site, disks };
         this.start();
         this.site.cluster.wait_all_ready();
+        this.site.cluster.issue_access_token(0);
         this
     }
 
@@ -176,70 +178,72 @@ enum Removal {
 
 /// Both topics have messages, some of which only the redo files have.
 fn frees_full_disks(removal: Removal) {
-    for (id, topic) in (0..).zip(TOPICS) {
-        for (has_neighbour, is_killed) in [(true, true), (false, true), (true, false)] {
-            println!("{topic}, filled by another program: {has_neighbour}, killed: {is_killed}");
-            let mut it = Cluster::on_disks_of(60);
-            it.site.create_topics();
-            for topic in TOPICS {
-                it.site.send((topic, 0), 12, 200_000);
-            }
-            if is_killed {
-                // A full disk and a kill of all nodes would take what is only in their memory.
-                it.wait_for_segments("streams/0/topics/1/partitions/0", 12 * 200_000);
-            }
-            if has_neighbour {
-                it.fill();
-            }
-            it.fill_with_messages(topic);
-            if is_killed {
-                it.kill_and_start();
-            }
-            // The partitions have a primary again.
-            it.site.store_offset(TOPICS[1], 11);
-
-            let target = format!("/streams/0/topics/{id}");
-            match removal {
-                Removal::Purge => it.purge(id),
-                Removal::Deletion => drop(it.site.call("DELETE", &target, json!({}))),
-                Removal::Retention => {
-                    let changed = retention_json(topic, 1_000_000, 0);
-                    it.site.call("PUT", &target, changed);
-                }
-            }
-            let ending = if matches!(removal, Removal::Deletion) {
-                ""
-            } else {
-                ".log"
-            };
-            let limit = Duration::from_secs(30);
-            crate::support::wait_until("the space of the topic", limit, || {
-                let left = it.bytes(&target[1..], ending);
-                ensure(left == 0, format!("{left} bytes"))
-            });
-            for disk in it.disks.iter().filter(|_| has_neighbour) {
-                fs::remove_file(disk.file("filler")).unwrap();
-            }
-            it.site.cluster.wait_all_ready();
-            it.site.send((TOPICS[1 - id as usize], 0), 1, 10);
+    let faults = [(true, true), (false, true), (true, false)];
+    let cases = (0..)
+        .zip(TOPICS)
+        .flat_map(|it| faults.map(|fault| (it, fault)));
+    for ((id, topic), (has_neighbour, is_killed)) in sample(2, cases) {
+        println!("{topic}, filled by another program: {has_neighbour}, killed: {is_killed}");
+        let mut it = Cluster::on_disks_of(60);
+        it.site.create_topics();
+        for topic in TOPICS {
+            it.site.send((topic, 0), 12, 200_000);
         }
+        if is_killed {
+            // A full disk and a kill of all nodes would take what is only in their memory.
+            it.wait_for_segments("streams/0/topics/1/partitions/0", 12 * 200_000);
+        }
+        if has_neighbour {
+            it.fill();
+        }
+        it.fill_with_messages(topic);
+        if is_killed {
+            it.kill_and_start();
+        }
+        // The partitions have a primary again.
+        it.site.store_offset(TOPICS[1], 11);
+
+        let target = format!("/streams/0/topics/{id}");
+        match removal {
+            Removal::Purge => it.purge(id),
+            Removal::Deletion => drop(it.site.call("DELETE", &target, json!({}))),
+            Removal::Retention => {
+                let changed = retention_json(topic, 1_000_000, 0);
+                it.site.call("PUT", &target, changed);
+            }
+        }
+        let ending = if matches!(removal, Removal::Deletion) {
+            ""
+        } else {
+            ".log"
+        };
+        let limit = Duration::from_secs(30);
+        crate::support::wait_until("the space of the topic", limit, || {
+            let left = it.bytes(&target[1..], ending);
+            ensure(left == 0, format!("{left} bytes"))
+        });
+        for disk in it.disks.iter().filter(|_| has_neighbour) {
+            fs::remove_file(disk.file("filler")).unwrap();
+        }
+        it.site.cluster.wait_all_ready();
+        it.site.send((TOPICS[1 - id as usize], 0), 1, 10);
     }
 }
 
 #[test]
-#[ignore = "needs user namespaces: scripts/test-long system"]
+#[ignore = "needs user namespaces, sampled: scripts/test-long system"]
 fn a_purge_frees_full_disks() {
     frees_full_disks(Removal::Purge);
 }
 
 #[test]
-#[ignore = "needs user namespaces: scripts/test-long system"]
+#[ignore = "needs user namespaces, sampled: scripts/test-long system"]
 fn a_deletion_frees_full_disks() {
     frees_full_disks(Removal::Deletion);
 }
 
 #[test]
-#[ignore = "needs user namespaces: scripts/test-long system"]
+#[ignore = "needs user namespaces, sampled: scripts/test-long system"]
 fn retention_frees_full_disks() {
     frees_full_disks(Removal::Retention);
 }

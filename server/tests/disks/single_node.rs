@@ -22,6 +22,7 @@ use crate::backup::site::{STREAM, Site, program, succeeds};
 use crate::support::Random;
 use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::raw_client::{RawClient, RawError};
+use crate::support::sample::extent;
 use topic::{Fate, Topic, is_transient};
 
 const IMAGE_MEGABYTES: u64 = 1_000;
@@ -285,7 +286,7 @@ fn check_node(cluster: &mut Deployment, topics: &mut [Topic]) {
 }
 
 /// `kind` is the file system that loses power.
-fn run_rounds(kind: Option<&str>) {
+fn run_rounds(kind: Option<&str>, faults: &[Fault]) {
     let asked = std::env::var("BIPLANE_CUT_ROUNDS");
     let rounds = asked.map_or(1, |text| {
         text.parse().expect("BIPLANE_CUT_ROUNDS is a number")
@@ -293,7 +294,7 @@ fn run_rounds(kind: Option<&str>) {
     let mut seeds = Random::new(crate::support::seed("disks::single_node"));
     for round in 0..rounds {
         let mut scene = Scene::new(kind, seeds.next());
-        for fault in FAULTS {
+        for &fault in faults {
             println!("{}, round {round}: {fault:?}", kind.unwrap_or("kills"));
             scene.suffer(fault);
         }
@@ -302,25 +303,25 @@ fn run_rounds(kind: Option<&str>) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn kills_take_nothing_that_was_acknowledged() {
-    run_rounds(None);
+    run_rounds(None, extent(&FAULTS[1..4], &FAULTS[..]));
 }
 
 #[test]
 #[ignore = "needs root: scripts/test-long disks"]
 fn power_cuts_on_ext4_take_nothing_that_was_acknowledged() {
-    run_rounds(Some("ext4"));
+    run_rounds(Some("ext4"), &FAULTS);
 }
 
 #[test]
 #[ignore = "needs root and xfsprogs: scripts/test-long disks"]
 fn power_cuts_on_xfs_take_nothing_that_was_acknowledged() {
-    run_rounds(Some("xfs"));
+    run_rounds(Some("xfs"), &FAULTS);
 }
 
 #[test]
 #[ignore = "needs root and btrfs-progs: scripts/test-long disks"]
 fn power_cuts_on_btrfs_take_nothing_that_was_acknowledged() {
-    run_rounds(Some("btrfs"));
+    run_rounds(Some("btrfs"), &FAULTS);
 }

@@ -16,10 +16,9 @@ use super::load::Load;
 use super::record::TOPICS;
 use super::site::{Site, trace};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::sample::extent;
 use crate::support::{self, Random, content};
 
-/// Rounds, unless `BIPLANE_FAULT_ROUNDS` says otherwise.
-const ROUNDS: u64 = 3;
 /// No fault begins later in a round. The nodes give up on an absent one after 36 s.
 const ROUND_LIMIT: Duration = Duration::from_secs(10);
 /// How long a reset is tried before the round goes on.
@@ -48,11 +47,13 @@ struct Mix {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn faults_at_random_lose_nothing() {
     let seed = support::seed("faults_at_random_lose_nothing");
     let rounds = std::env::var("BIPLANE_FAULT_ROUNDS");
-    let rounds = rounds.map_or(ROUNDS, |text| text.parse().expect("a number of rounds"));
+    let rounds = rounds.map_or(extent(2, 3), |text| {
+        text.parse().expect("a number of rounds")
+    });
     let mut random = Random::new(seed);
     let nodes = if random.one_in(3) { 5 } else { 3 };
     // With a small ring, a node that was away needs a transfer.

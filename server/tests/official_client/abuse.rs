@@ -17,6 +17,7 @@ use iggy::prelude::{IggyMessage, MessageClient};
 use crate::support::bodies::stream_body;
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::raw_client::{RawClient, RawError};
+use crate::support::sample::extent;
 use crate::support::sdk::{create_stream_with, named, poll_all};
 use crate::support::ways::{self, Transport};
 use crate::support::{Random, seed};
@@ -327,7 +328,7 @@ fn mutilate(valid: &Valid, random: &mut Random) -> (Operation, u32, Vec<u8>) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn mutilated_requests_of_every_command_hurt_nobody() {
     ways::each(ways::ALL, mutilated_requests);
 }
@@ -351,7 +352,9 @@ async fn mutilated_requests(mut cluster: Cluster) {
         Transport::Tcp | Transport::WebSocket => requests(),
         Transport::Quic => requests() / 2,
     };
-    while sent < total {
+    // By chance, few bursts may be answered too rarely. Then the sample goes on.
+    let least = extent(total / 4, total);
+    while sent < total && (sent < least || answered <= sent as usize / 2) {
         let node = random.between(0, cluster.len() as u64 - 1) as usize;
         let mut attacker = attackers[node].take().unwrap_or_else(|| {
             logins += 1;

@@ -10,6 +10,7 @@ use iggy::prelude::{
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::messages::Plan;
+use crate::support::sample::extent;
 use crate::support::sdk::{self, create_topic, named, poll_all, poll_next};
 use crate::support::ways::{self, Entry, Transport};
 use crate::support::{Random, seed};
@@ -92,14 +93,14 @@ fn check_partition(plan: Plan, partition: u32, numbers: &[u64], messages: &[Iggy
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn ten_thousand_messages_come_back_as_they_were_sent() {
-    ways::each(ways::ALL, ten_thousand);
+#[ignore = "sampled: scripts/test-thorough"]
+fn thousands_of_messages_come_back_as_they_were_sent() {
+    ways::each(ways::ALL, thousands);
 }
 
-async fn ten_thousand(cluster: Cluster) {
-    const MESSAGES: u64 = 10_000;
-    let seed = seed("ten_thousand_messages_come_back_as_they_were_sent");
+async fn thousands(cluster: Cluster) {
+    let total: u64 = extent(2_000, 10_000);
+    let seed = seed("thousands_of_messages_come_back_as_they_were_sent");
     let mut random = Random::new(seed);
     let plan = Plan {
         seed,
@@ -110,14 +111,14 @@ async fn ten_thousand(cluster: Cluster) {
 
     let mut expected = Expected::new();
     let mut next = 1;
-    while next <= MESSAGES {
+    while next <= total {
         // Mostly small batches, now and then a large one.
         let size = if random.one_in(10) {
             random.between(1, 200)
         } else {
             random.between(1, 30)
         };
-        let count = size.min(MESSAGES + 1 - next);
+        let count = size.min(total + 1 - next);
         let partition = random.between(0, u64::from(PARTITIONS) - 1) as u32;
         let base_offset = send(&client, plan, partition, next, count).await;
         let numbers = expected.entry(partition).or_default();
@@ -138,10 +139,7 @@ async fn ten_thousand(cluster: Cluster) {
         .await
         .expect("read")
         .expect("is");
-    assert_eq!(
-        topic.messages_count, MESSAGES,
-        "the topic counts its messages"
-    );
+    assert_eq!(topic.messages_count, total, "the topic counts its messages");
     sdk::end(&client).await;
 }
 

@@ -16,6 +16,7 @@ use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::readback::Extent;
+use crate::support::sample::extent;
 use crate::support::sdk::{Application, poll_all, prepare_load};
 use crate::support::ways::{self, Transport};
 use crate::support::{Random, seed};
@@ -23,9 +24,6 @@ use crate::support::{Random, seed};
 const STREAM: &str = "orders";
 const TOPIC: &str = "events";
 const PARTITIONS: u32 = 3;
-const ROUNDS: usize = 10;
-/// A QUIC client waits for the killed node, so fewer rounds fit the same time.
-const QUIC_ROUNDS: usize = 2;
 /// Batches per partition that must be acknowledged after a kill before it counts as survived.
 const BATCHES_AFTER_KILL: usize = 5;
 /// How long a producer may be without service around one kill, and a restarted node may lag.
@@ -58,13 +56,13 @@ async fn use_a_new_topic(application: &mut Application, plan: Plan, topic: &str)
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn acknowledged_messages_survive_ten_kills_of_the_primary() {
+#[ignore = "sampled: scripts/test-thorough"]
+fn acknowledged_messages_survive_repeated_kills_of_the_primary() {
     ways::each(ways::REPLICATED, kill_primaries);
 }
 
 async fn kill_primaries(mut cluster: Cluster) {
-    let seed = seed("acknowledged_messages_survive_ten_kills_of_the_primary");
+    let seed = seed("acknowledged_messages_survive_repeated_kills_of_the_primary");
     let plan = Plan {
         seed,
         payload_max: 2_000,
@@ -86,7 +84,13 @@ async fn kill_primaries(mut cluster: Cluster) {
     let mut application = Application::with_defaults(root, entries[0]);
     use_a_new_topic(&mut application, plan, "before").await;
     let needs_its_node = cluster.transport() != Transport::Tcp;
-    let rounds = if needs_its_node { QUIC_ROUNDS } else { ROUNDS };
+    // A QUIC client waits for the killed node, so fewer rounds fit the same time.
+    let (quic_rounds, tcp_rounds) = extent((1, 2), (2, 10));
+    let rounds = if needs_its_node {
+        quic_rounds
+    } else {
+        tcp_rounds
+    };
     load.wait_served("service before the first kill").await;
     for round in 1..=rounds {
         sleep(Duration::from_millis(random.between(200, 4_000))).await;

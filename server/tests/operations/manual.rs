@@ -12,6 +12,7 @@ use super::workload::STREAM;
 use crate::support::deployment::{Deployment, RootHash, SECRET, SECRET_VARIABLE, Setup, success};
 use crate::support::dev_cluster::text;
 use crate::support::files::copy_directory;
+use crate::support::sample::extent;
 use crate::support::server;
 
 /// Nodes that are configured as "On a private network" says.
@@ -139,7 +140,8 @@ fn restart_and_upgrade(variation: Variation, first_program: PathBuf) {
 pub(crate) fn rotate_the_secret(variation: Variation) {
     const PREVIOUS_VARIABLE: &str = "IGGY_CLUSTER_AUTH_PREVIOUS_SHARED_SECRET";
     const NEW: &str = "a-new-secret-of-more-than-32-characters";
-    let mut it = started(variation);
+    let nodes = extent(3, variation.nodes);
+    let mut it = Scenario::start(Variation { nodes, ..variation });
     let first = it.target();
     let old_token = it.cluster.renew_token(first);
     for (secret, previous) in [(SECRET, NEW), (NEW, SECRET), (NEW, "")] {

@@ -16,7 +16,8 @@ use crate::backup::site::{Site, assert_says, files, listed, program, succeeds};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::{RawClient, RawError};
-use crate::support::sdk::{Application, named};
+use crate::support::sample::extent;
+use crate::support::sdk::named;
 
 pub(super) const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operations");
 pub(super) const STREAM: &str = "old";
@@ -51,9 +52,9 @@ pub(super) fn log_in_as_reader(cluster: &mut Deployment, node: usize) -> RawClie
 }
 
 /// Checks that `node` serves the archive's content and `added` more messages in each partition.
+/// Root must have logged in.
 fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: u64) {
     let mut raw = log_in_as_reader(cluster, node);
-    cluster.renew_token(node);
     for &(topic, counts) in topics {
         let durability = &options(cluster, node, topic)["durability"]["value"];
         assert_eq!(durability, topic.trim_start_matches("purged-"), "{topic}");
@@ -106,12 +107,14 @@ fn open(archive: &str, topics: Topics, setup: Setup) -> Deployment {
     let mut cluster = Deployment::new(setup);
     unpack(archive, &cluster);
     cluster.start_all();
+    cluster.wait_all_ready();
+    cluster.issue_access_token(0);
     cluster.wait_status(0);
     for node in cluster.all() {
         assert_content(&mut cluster, topics, node, 0);
     }
 
-    let mut application = Application::new(cluster.addresses(), 0);
+    let mut application = cluster.application(0);
     for &(topic, counts) in topics {
         for (partition, count) in (0..).zip(counts) {
             call(&mut cluster, &mut application, "a write", async |client| {
@@ -229,6 +232,7 @@ fn single_node_opens(archive: &str) {
         cluster.wait_exit(0);
         cluster.start(0);
         cluster.wait_status(0);
+        cluster.renew_token(0);
         assert_content(&mut cluster, &TOPICS, 0, 1);
     }
 }
@@ -248,7 +252,7 @@ pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     ] {
         let source = Site::new(1);
         unpack(archive, &source.cluster);
-        let mut site = Site::restored(3, &source.path("backup"));
+        let mut site = Site::restored(extent(1, 3), &source.path("backup"));
         for node in site.cluster.all() {
             assert_content(&mut site.cluster, &TOPICS, node, 0);
         }

@@ -91,7 +91,6 @@ fn assert_content(site: &mut Site, node: usize, topics: &Topics, added: &[&[u8]]
 
     let cluster = &mut site.cluster;
     let mut raw = log_in_as_reader(cluster, node);
-    cluster.renew_token(node);
     let told = |error: RawError| error.to_string();
     for (name, topic) in topics {
         let found = options(cluster, node, name);
@@ -196,16 +195,16 @@ fn archives() -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|it| it.extension() == Some("gz".as_ref())))
 }
 
-/// Opens each archive of the script that has this number of nodes.
-fn all_open(nodes: usize) {
+/// Opens each archive of the script that has this number of nodes and a chosen kind.
+fn all_open(nodes: usize, is_chosen: fn(&str) -> bool) {
     let mut opened = 0;
     for archive in archives() {
         let name = archive.file_name().unwrap().to_str().unwrap();
         // The names of `scripts/make-upgrade-fixture` have only two words.
-        let [_, shape, _] = Vec::from_iter(name.split('-'))[..] else {
+        let [kind, shape, _] = Vec::from_iter(name.split('-'))[..] else {
             continue;
         };
-        if (shape == "single") == (nodes == 1) {
+        if (shape == "single") == (nodes == 1) && is_chosen(kind) {
             println!("Opening {name}");
             opens(name, nodes);
             opened += 1;
@@ -217,13 +216,19 @@ fn all_open(nodes: usize) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn each_archive_of_a_single_node_opens() {
-    all_open(1);
+    all_open(1, |_| true);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn each_archive_of_a_cluster_opens() {
-    all_open(3);
+fn each_archive_of_a_killed_cluster_opens() {
+    all_open(3, |kind| kind == "killed");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn each_other_archive_of_a_cluster_opens() {
+    all_open(3, |kind| kind != "killed");
 }
 
 #[test]

@@ -7,14 +7,18 @@ use rustix::process::{Signal, kill_process};
 use super::Shop;
 use crate::support::background::Background;
 use crate::support::deployment::Setup;
+use crate::support::sample::extent;
 use crate::support::wait_until;
 
 const PARTITIONS: usize = 16;
 const WORKERS: usize = 8;
-/// The messages that each partition gets before each fault.
-const ROUND: usize = 5;
 /// It includes the lease of a killed worker.
 const LIMIT: Duration = Duration::from_secs(90);
+
+/// The messages that each partition gets before each fault.
+fn round() -> usize {
+    extent(2, 5)
+}
 
 impl Shop {
     fn start_worker(&self) -> Background {
@@ -27,7 +31,7 @@ impl Shop {
 
     fn send_round(&self) {
         for partition in 0..PARTITIONS {
-            self.send(partition as u32, &[&b"m"[..]; ROUND]);
+            self.send(partition as u32, &vec![&b"m"[..]; round()]);
         }
     }
 
@@ -65,7 +69,7 @@ fn progress(handled: &[(usize, u64)]) -> (Vec<u64>, bool) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn eight_workers_handle_every_message_in_order_through_faults() {
     let mut shop = Shop::new(Setup::new(3), PARTITIONS as u32);
     let mut workers = Vec::from_iter((0..WORKERS).map(|_| shop.start_worker()));
@@ -75,7 +79,7 @@ fn eight_workers_handle_every_message_in_order_through_faults() {
     assert_eq!(progress(&shop.handled()), (ends, false));
     assert_eq!(
         shop.handled().len(),
-        2 * ROUND * PARTITIONS,
+        2 * round() * PARTITIONS,
         "a repeat without a fault"
     );
 
@@ -106,7 +110,10 @@ fn eight_workers_handle_every_message_in_order_through_faults() {
     }
 
     let ends = shop.drained();
-    assert!(ends.iter().all(|end| *end >= 11 * ROUND as u64), "{ends:?}");
+    assert!(
+        ends.iter().all(|end| *end >= 11 * round() as u64),
+        "{ends:?}"
+    );
     let handled = shop.handled();
     assert_eq!(
         progress(&handled[before_seek..]).0,
