@@ -1,18 +1,17 @@
 //! Runs in which nodes compress their segments: they roll early, pull and repair in turns, and have
 //! disks with the faults of compressed files.
 
-use std::ops::RangeInclusive;
-
 use biplane_simulator::Profile;
 use biplane_simulator::coverage::Counters;
 
+use crate::sample::sample;
 use crate::sweep::Sweep;
 
 /// Few partitions with many segments, which are often wiped and damaged.
 const LOAD: &str = "compress=true replicas=3 tiny=true upkeep=true hold=false partitions=2 \
                     wipe=3000 rot=30 requests=1200 think=10 clients=4 safety=12";
 
-fn run(seeds: RangeInclusive<u64>, cases: &[(Profile, &[&str])]) {
+fn run(seeds: impl Iterator<Item = u64>, cases: &[(Profile, &[&str])]) {
     let mut sweep = Sweep::default();
     let mut counters = Counters::default();
     for seed in seeds {
@@ -30,9 +29,9 @@ fn run(seeds: RangeInclusive<u64>, cases: &[(Profile, &[&str])]) {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn nodes_that_compress_are_refilled_and_repaired() {
-    run(1..=4, &[(Profile::Calm, &[])]);
+    run(sample(4, 1..=4), &[(Profile::Calm, &[])]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ use biplane_server_core::file_kinds::FileKind;
 
 use self::harm::{Case, Harm};
 use self::scene::{Batches, Ending, Scene};
+use crate::sample::test_seed;
 
 /// The nodes whose folders are damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,7 @@ enum Victims {
 /// How much of the product a test runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    /// One file of each kind in each directory, and fewer positions of a cut or a flipped bit.
+    /// One file of each kind in each directory, with the harms that the seed chooses.
     Sample,
     Whole,
 }
@@ -49,6 +50,13 @@ fn check(
     let filter = std::env::var("BIPLANE_DAMAGE_CASE").ok();
     let mut problems = Vec::new();
     let mut sampled = BTreeSet::new();
+    // A file has five or six harms in the sample, so nearly every file keeps a case.
+    let step = match victims {
+        Victims::SingleNode => 5,
+        Victims::OneOfThree => 4,
+        Victims::AllThree => 7,
+    };
+    let mut turn = test_seed() + ending as u64;
     let mut count = 0;
     for (index, case) in Case::all(&scene.folders[0]).into_iter().enumerate() {
         let name = format!("seed {seed}, {batches:?}, {victims:?}, {ending:?}: {case}");
@@ -72,6 +80,11 @@ fn check(
             || victims != Victims::SingleNode && case.harm == Harm::EraseEnd
             || filter.as_ref().is_some_and(|text| !name.contains(text))
         {
+            continue;
+        }
+        turn += 1;
+        let is_due = turn.is_multiple_of(step) || case.harm == Harm::Nothing || filter.is_some();
+        if extent == Extent::Sample && !is_due {
             continue;
         }
         count += 1;

@@ -12,6 +12,8 @@ mod network;
 mod plays;
 mod replays;
 mod requests;
+#[path = "../../server/tests/support/sample.rs"]
+mod sample;
 mod seeds;
 mod site;
 mod stage;

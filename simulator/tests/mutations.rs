@@ -30,12 +30,28 @@ fn known(name: &str) -> &'static Expectation {
     found.unwrap_or_else(|| panic!("{name} is in the table"))
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn each_mutation_is_found_by_its_oracle() {
+/// The search is divided into tests, so that the pool can spread it over the cores.
+macro_rules! parts {
+    ($($name:ident = $part:literal),*) => {
+        const PARTS: usize = [$($part),*].len();
+        $(
+            #[test]
+            #[ignore = "slow: scripts/test-thorough"]
+            fn $name() {
+                super::find_each($part, PARTS);
+            }
+        )*
+    };
+}
+
+mod each_mutation_is_found_by_its_oracle {
+    parts!(a = 0, b = 1, c = 2, d = 3, e = 4, f = 5, g = 6, h = 7);
+}
+
+fn find_each(part: usize, parts: usize) {
     let due = expectations().filter(|it| it.witness.is_none() && (is_all() || is_quick(it)));
     let mut missed = Vec::new();
-    for expected in due {
+    for expected in due.skip(part).step_by(parts) {
         let found = search(expected, 1, expected.seeds, &[]).expect("settings that fit");
         let Some(seeds) = found.seeds else {
             let name = expected.name;

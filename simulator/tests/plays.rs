@@ -8,6 +8,8 @@ use biplane_simulator::play::Play;
 use biplane_simulator::{Verdict, report};
 use biplane_wire::{GroupId, Op};
 
+use crate::sample::sample;
+
 const METADATA: GroupId = GroupId::METADATA;
 /// Longer than any election with the tiny timers of plays.
 const ELECTION: u64 = 2_000;
@@ -22,7 +24,16 @@ fn play(mut script: impl FnMut(&mut Play)) {
 }
 
 fn on(replicas: u8, machine: MachineKind, script: &mut impl FnMut(&mut Play)) {
-    for seed in 1..=5 {
+    on_seeds(1..=5, replicas, machine, script);
+}
+
+fn on_seeds(
+    seeds: impl Iterator<Item = u64>,
+    replicas: u8,
+    machine: MachineKind,
+    script: &mut impl FnMut(&mut Play),
+) {
+    for seed in seeds {
         let mut play = Play::new(seed, replicas, machine);
         play.run(500);
         script(&mut play);
@@ -223,9 +234,10 @@ fn partition_created_while_a_node_lags_is_served_there_later() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn requests_are_answered_across_view_changes_of_the_planes() {
-    on(3, MachineKind::Planes, &mut |play: &mut Play| {
+    let seeds = sample(2, 1..=5);
+    on_seeds(seeds, 3, MachineKind::Planes, &mut |play: &mut Play| {
         for _ in 0..3 {
             let primary = play.primary(METADATA);
             play.isolate(primary);

@@ -9,6 +9,8 @@ use biplane_simulator::plan::{Fit, Plan};
 use biplane_simulator::shrink::{Budget, shrink, shrink_draws, weight};
 use biplane_simulator::{Outcome, Profile, Verdict, record, run};
 
+use crate::sample::sample;
+
 /// The oracle that objected, or else the kind of the failure.
 fn failure(verdict: &Verdict) -> Option<&'static str> {
     match verdict {
@@ -127,14 +129,15 @@ fn a_bundle_holds_both_plans_the_timeline_and_the_command() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn recorded_plan_needs_no_generator() {
-    for (seed, profile, shards) in [
+    let runs = [
         (3, Profile::Lite, 1),
         (4, Profile::All, 1),
         (4, Profile::All, 0),
         (5, Profile::Transfer, 1),
-    ] {
+    ];
+    for (seed, profile, shards) in sample(3, runs) {
         let settings = ["requests=60".to_owned(), format!("shards={shards}")];
         let drawn = run(seed, profile, &settings, false).expect("valid");
         let plan = Plan::recorded(&drawn).expect("the same run");

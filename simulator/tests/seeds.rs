@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::{Options, Outcome, Profile, Verdict, World, overrides, report};
 
+use crate::sample::{extent, sample};
 use crate::sweep::Sweep;
 
 /// The options of a seed with three replicas.
@@ -93,18 +94,18 @@ fn three_replicas_survive_many_more_seeds() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn nodes_with_several_shards_survive_crashes_and_changes_of_their_number() {
     let mut sweep = Sweep::default();
     let mut jobs = 0;
     for profile in [Profile::Crash, Profile::All] {
-        for seed in 1..7 {
+        for seed in sample(3, 1..7) {
             let outcome = sweep.run(seed, profile, &["replicas=3", "shards=0"]);
             jobs += outcome.counters.get("jobs of shards");
         }
     }
     sweep.finish();
-    assert!(jobs > 10_000, "{jobs} jobs");
+    assert!(jobs > extent(1_000, 10_000), "{jobs} jobs");
 }
 
 #[test]

@@ -14,6 +14,8 @@ use biplane_simulator::time::MILLISECOND;
 use biplane_simulator::{Verdict, report};
 use biplane_wire::GroupId;
 
+use crate::sample::extent;
+
 const MODES: [CrashMode; 5] = [
     CrashMode::KeepAll,
     CrashMode::LoseAll,
@@ -21,7 +23,7 @@ const MODES: [CrashMode; 5] = [
     CrashMode::Subset,
     CrashMode::Torn,
 ];
-/// Crashes of one test unless the environment asks for more.
+/// Crashes of one test in an exhaustive run. The gate takes one for each mode.
 const SAMPLE: u64 = 8;
 /// Crashes between two lines that say how far it is.
 const PROGRESS: u64 = 100;
@@ -184,7 +186,7 @@ impl Scene {
                 text.parse().expect("BIPLANE_CRASH_STEPS is a number"),
                 false,
             ),
-            None => (steps.div_ceil(SAMPLE), false),
+            None => (steps.div_ceil(extent(MODES.len() as u64, SAMPLE)), false),
         };
         let mut runs = 0u64;
         println!("{self:?}: steps {first} to {last}");
@@ -206,31 +208,31 @@ impl Scene {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn joiner_that_was_away_survives_a_crash_at_any_step() {
     Scene::new(5, 3, Loss::Away, Victim::Joiner).play();
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn joiner_with_an_empty_disk_survives_a_crash_at_any_step() {
     Scene::new(5, 3, Loss::Wiped, Victim::Joiner).play();
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn server_of_one_that_was_away_may_crash_at_any_step() {
     Scene::new(5, 3, Loss::Away, Victim::Server).play();
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn server_of_an_empty_one_may_crash_at_any_step() {
     Scene::new(5, 3, Loss::Wiped, Victim::Server).play();
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn joiner_among_five_survives_a_crash_at_any_step() {
     Scene::new(6, 5, Loss::Away, Victim::Joiner).play();
 }

@@ -1,6 +1,7 @@
 //! Links of unequal rates: a node that no quorum needs delays nobody.
 
 use super::{BYTES_MAX, MB};
+use crate::sample::sample;
 use crate::site::{Site, link};
 
 /// Both directions between `node` and each of the `peers` fall to so many megabits a second.
@@ -86,11 +87,11 @@ fn the_same_holds_for_a_slow_node_and_for_a_later_hop() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn round_trips_show_within_seconds_a_queue_that_only_the_kernel_has() {
     // Batches of 100 kB cross the narrow link 12 times a second. Without a real clock's jitter,
     // each report would then leave in the same pause between two of them.
-    for batch in [90_000, 97_000, 110_000] {
+    for batch in sample(3, [90_000, 97_000, 110_000]) {
         let mut site = loaded(3, 1, batch, 4 * MB);
         narrow(&mut site, 1, [0], 10);
         site.run_for(5_000);

@@ -10,6 +10,7 @@ use biplane_wire::request::PartitionsRequest;
 use biplane_wire::{Codec as _, GroupId, Operation};
 
 use super::{FIRST, Stage, partition, perform_with};
+use crate::sample::sample;
 
 /// Milliseconds after a fault from which O35 permits no refusal.
 const RECOVERY: u64 = 1_100;
@@ -310,7 +311,7 @@ fn a_refused_request_outlasts_more_newer_ones_than_a_node_remembers() {
 }
 
 #[test]
-#[ignore = "slow: scripts/test-thorough"]
+#[ignore = "sampled: scripts/test-thorough"]
 fn all_sdks_get_true_answers_through_faults() {
     let faults = [
         Fault::PausedBackups,
@@ -325,7 +326,8 @@ fn all_sdks_get_true_answers_through_faults() {
     // Two are shorter than a client's repeats, and the third is about the heartbeat timeout.
     let durations = [(30, 300), (300, 1_800), (4_000, 6_500)];
     let seeds = std::env::var("BIPLANE_PIPELINE_SEEDS");
-    for seed in 0..seeds.map_or(24, |count| count.parse().expect("a number")) {
+    let seeds = seeds.map_or(24, |count| count.parse().expect("a number"));
+    for seed in sample(2, 0..seeds) {
         let fault = faults[seed as usize / durations.len() % faults.len()];
         let (shortest, longest) = durations[seed as usize % durations.len()];
         perform(seed, 3, &MIXED, |applications| {

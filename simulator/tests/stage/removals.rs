@@ -15,6 +15,7 @@ use biplane_simulator::play::Play;
 use self::client::{Request, SURVIVOR, VICTIMS};
 use self::expected::Expected;
 use super::{Stage, WAIT_TIMEOUT, perform_seeds};
+use crate::sample::test_seed;
 
 const SETTINGS: &[&str] = &["tiny=true", "diskslow=0", "heldfor=12000"];
 /// Milliseconds after which the guarantees say that a power cut takes nothing.
@@ -211,9 +212,13 @@ const OTHERS: [Removal; 5] = [
     Removal::Segments,
 ];
 
-/// One call for each way, so that together they spread over the run.
+/// One call for a quarter of the ways, which differs from case to case. The calls of all ways
+/// spread over the run.
 fn some_calls(case: Case, calls: u64) -> Vec<u64> {
-    vec![calls * (case.way as u64 + 1) / (WAYS.len() as u64 + 2)]
+    let way = case.way as u64;
+    let turn = test_seed() + way + case.removal as u64 + u64::from(case.replicas);
+    let call = calls * (way + 1) / (WAYS.len() as u64 + 2);
+    Vec::from_iter(turn.is_multiple_of(4).then_some(call))
 }
 
 #[test]

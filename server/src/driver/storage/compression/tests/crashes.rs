@@ -312,19 +312,20 @@ fn a_crash_after_any_step_leaves_what_a_plain_disk_could() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn so_do_crashes_in_more_runs() {
-    same_results(5..10, 60, Crashes::OnRealFiles);
-    same_results(10..50, 60, Crashes::Checked);
+    same_results(5..7, 60, Crashes::OnRealFiles);
+    same_results(10..20, 60, Crashes::Checked);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn so_do_crashes_after_a_failure_of_any_file_call() {
-    any_call_may_fail(0..2, 20);
+    any_call_may_fail(0..1, 20);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn so_do_crashes_and_failures_with_many_seeds() {
-    same_results(50..600, 60, Crashes::Checked);
-    any_call_may_fail(2..22, 20);
+    same_results(7..10, 60, Crashes::OnRealFiles);
+    same_results(20..600, 60, Crashes::Checked);
+    any_call_may_fail(1..22, 20);
 }
