@@ -232,6 +232,19 @@ fn lives(seed: u64) -> u64 {
     answered
 }
 
+fn fresh_rig(seed: u64) -> Rig {
+    let (disk, logs) = fresh();
+    Rig::start(disk, logs, seed)
+}
+
+fn after_a_first_write() -> Rig {
+    let mut rig = fresh_rig(5);
+    appended(&mut rig, 0, b"first");
+    rig.pass();
+    rig.settle();
+    rig
+}
+
 #[test]
 fn what_was_answered_survives_any_crash_and_nothing_old_comes_back() {
     let (first, runs) = (number("SEED", 1), number("RUNS", 60));
@@ -248,8 +261,7 @@ fn what_was_answered_survives_any_crash_and_nothing_old_comes_back() {
 fn every_step_of_two_turns_can_be_the_last() {
     let script = |steps: u64| {
         let mut prng = Prng::new(11);
-        let (disk, logs) = fresh();
-        let mut rig = Rig::start(disk, logs, 99);
+        let mut rig = fresh_rig(99);
         let mut left = steps;
         for round in 0..40 {
             for log in 0..LOGS {
@@ -300,11 +312,7 @@ fn appended(rig: &mut Rig, log: u64, bytes: &[u8]) {
 
 #[test]
 fn writes_that_arrive_together_share_one_sync() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
-    appended(&mut rig, 0, b"first");
-    rig.pass();
-    rig.settle();
+    let mut rig = after_a_first_write();
     let before = rig.disk.steps_done();
     for log in 0..LOGS {
         appended(&mut rig, log, b"together");
@@ -325,8 +333,7 @@ fn writes_that_arrive_together_share_one_sync() {
 
 #[test]
 fn a_file_that_is_replaced_does_not_get_its_old_bytes_back() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
+    let mut rig = fresh_rig(5);
     appended(&mut rig, 0, b"old old old");
     rig.pass();
     rig.settle();
@@ -350,8 +357,7 @@ fn a_file_that_is_replaced_does_not_get_its_old_bytes_back() {
 
 #[test]
 fn a_file_that_cannot_be_written_yet_is_tried_again() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
+    let mut rig = fresh_rig(5);
     rig.disk.fail(Fault {
         verb: DiskVerb::Write,
         path: Some(log_path(2)),
@@ -383,11 +389,7 @@ fn a_file_that_cannot_be_written_yet_is_tried_again() {
 
 #[test]
 fn a_full_disk_is_waited_out_by_batches_and_by_large_writes() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
-    appended(&mut rig, 0, b"first");
-    rig.pass();
-    rig.settle();
+    let mut rig = after_a_first_write();
     for path in [path("commits/redo.1"), log_path(1)] {
         rig.disk.fail(Fault {
             verb: DiskVerb::Write,
@@ -418,11 +420,7 @@ fn a_full_disk_is_waited_out_by_batches_and_by_large_writes() {
 /// something else.
 #[test]
 fn a_cut_without_room_is_for_its_log_to_repeat() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
-    appended(&mut rig, 0, b"first");
-    rig.pass();
-    rig.settle();
+    let mut rig = after_a_first_write();
     rig.disk.fail(Fault {
         verb: DiskVerb::Truncate,
         path: Some(log_path(0)),
@@ -440,8 +438,7 @@ fn a_cut_without_room_is_for_its_log_to_repeat() {
 
 #[test]
 fn without_room_for_redo_files_every_log_syncs_for_itself() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
+    let mut rig = fresh_rig(5);
     rig.disk.fail(Fault {
         verb: DiskVerb::Write,
         path: Some(path("commits/redo.1")),
@@ -464,8 +461,7 @@ fn without_room_for_redo_files_every_log_syncs_for_itself() {
 
 #[test]
 fn a_batch_that_cannot_be_written_is_refused_and_so_is_all_that_follows() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
+    let mut rig = fresh_rig(5);
     appended(&mut rig, 0, b"good");
     rig.pass();
     rig.settle();
@@ -491,8 +487,7 @@ fn a_batch_that_cannot_be_written_is_refused_and_so_is_all_that_follows() {
 
 #[test]
 fn damage_in_front_of_a_whole_batch_is_no_torn_end() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
+    let mut rig = fresh_rig(5);
     for _ in 0..3 {
         appended(&mut rig, 0, b"something");
         rig.pass();
@@ -533,16 +528,12 @@ fn damage_in_front_of_a_whole_batch_is_no_torn_end() {
 
 #[test]
 fn a_payload_that_looks_like_a_batch_is_none() {
-    let (disk, logs) = fresh();
-    let mut rig = Rig::start(disk, logs, 5);
-    appended(&mut rig, 0, b"first");
-    rig.pass();
-    rig.settle();
+    let rig = after_a_first_write();
     let file = rig.disk.get(&path("commits/redo.1")).unwrap();
     // What another process wrote, with another salt, inside a payload that fills a block.
     let mut forged = vec![0; 4096 - 48 - 16 - log_path(1).as_str().len()];
     forged.extend(&file[4096..4096 + 300]);
-    let mut other = Rig::start(fresh().0, fresh().1, 6);
+    let mut other = fresh_rig(6);
     appended(&mut other, 1, &forged);
     other.pass();
     other.settle();

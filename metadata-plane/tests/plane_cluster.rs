@@ -5,7 +5,7 @@ use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{ClientId, Command, ErrorCode, Identifier, Op, Operation};
 
 use crate::support;
-use crate::support::bodies::{create_group, create_topic, group, id, name};
+use crate::support::bodies::{create_topic, id, name};
 use crate::support::cluster::{Answer, Client, Cluster};
 
 fn three() -> Cluster {
@@ -124,12 +124,7 @@ fn one_lost_replica_does_not_stop_commits() {
 fn view_change_keeps_what_was_committed_and_answers_retries() {
     let mut cluster = three();
     let mut client = Client::login(&mut cluster, 0, 7);
-    let requests = [
-        client.request(Operation::CreateStream, name("s")),
-        client.request(Operation::CreateTopic, create_topic(0, 2, "t", &[])),
-        client.request(Operation::CreateConsumerGroup, create_group(0, 0, "g")),
-        client.request(Operation::JoinConsumerGroup, group(0, 0, 0)),
-    ];
+    let requests = client.requests_to_join(2);
     let replies: Vec<Vec<u8>> = requests
         .iter()
         .map(|request| match cluster.call(0, request) {
@@ -316,13 +311,7 @@ fn restart_after_a_checkpoint_rejoins() {
 fn disconnect_at_a_backup_ends_the_session_everywhere() {
     let mut cluster = three();
     let mut client = Client::login(&mut cluster, 1, 7);
-    let requests = [
-        client.request(Operation::CreateStream, name("s")),
-        client.request(Operation::CreateTopic, create_topic(0, 1, "t", &[])),
-        client.request(Operation::CreateConsumerGroup, create_group(0, 0, "g")),
-        client.request(Operation::JoinConsumerGroup, group(0, 0, 0)),
-    ];
-    for request in &requests {
+    for request in &client.requests_to_join(1) {
         assert_eq!(cluster.commit(0, request), 0);
     }
     cluster.await_convergence();

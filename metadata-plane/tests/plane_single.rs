@@ -5,7 +5,7 @@ use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_wire::{ClientId, ErrorCode, EvictionReason, Identifier, Op, Operation, ReplyHeader};
 
 use crate::support;
-use crate::support::bodies::{create_group, create_topic, group, name, truncate};
+use crate::support::bodies::{create_topic, group, name, truncate};
 use crate::support::cluster::{Answer, Client, Cluster};
 
 fn cluster_with_client() -> (Cluster, Client) {
@@ -174,13 +174,7 @@ fn client_id_of_another_user_is_refused_for_good() {
 #[test]
 fn logout_ends_session_and_memberships() {
     let (mut cluster, mut client) = cluster_with_client();
-    let requests = [
-        client.request(Operation::CreateStream, name("s")),
-        client.request(Operation::CreateTopic, create_topic(0, 2, "t", &[])),
-        client.request(Operation::CreateConsumerGroup, create_group(0, 0, "g")),
-        client.request(Operation::JoinConsumerGroup, group(0, 0, 0)),
-    ];
-    for request in &requests {
+    for request in &client.requests_to_join(2) {
         assert_eq!(cluster.commit(0, request), 0);
     }
     assert_eq!(
@@ -326,13 +320,7 @@ fn expired_tokens_are_cleaned_up() {
 fn pending_revocation_is_completed_on_request() {
     let (mut cluster, mut client) = cluster_with_client();
     let mut other = Client::login(&mut cluster, 0, 8);
-    let requests = [
-        client.request(Operation::CreateStream, name("s")),
-        client.request(Operation::CreateTopic, create_topic(0, 2, "t", &[])),
-        client.request(Operation::CreateConsumerGroup, create_group(0, 0, "g")),
-        client.request(Operation::JoinConsumerGroup, group(0, 0, 0)),
-    ];
-    for request in &requests {
+    for request in &client.requests_to_join(2) {
         assert_eq!(cluster.commit(0, request), 0);
     }
     let mut join = other.request(Operation::JoinConsumerGroup, group(0, 0, 0));

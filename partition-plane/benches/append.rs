@@ -3,26 +3,19 @@
 //! The disk answers at once and keeps nothing: what is measured is the plane. Each benchmark
 //! prints what it moved, so that a faster run that did less shows.
 
-#[path = "../tests/support/nothing.rs"]
-mod nothing;
+#[path = "../tests/support/bare.rs"]
+mod bare;
 
 use std::hint::black_box;
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest, ReadBytes};
 use biplane_partition_plane::{
-    Conditions, Config, ConsumerKey, Coordination, Input, Limits, Log, Output, PartitionPlane,
-    PollQuery, Strategy, TopicOptions,
+    Conditions, Coordination, Input, Log, Output, PartitionPlane, TopicOptions,
 };
-use biplane_wire::{
-    BatchBuilder, ClientId, ClusterId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation,
-    ReplicaId, RequestNumber, RoutedRequestHeader, decode_replica,
-};
+use biplane_wire::{ReplicaId, decode_replica};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
-use self::nothing::Nothing;
-
-const CLUSTER: ClusterId = ClusterId(1);
-const WALL: u64 = 1_700_000_000_000_000;
+use self::bare::{Nothing, WALL, batch, config, group, poll, submit};
 
 fn complete(request: DiskRequest) -> Input {
     let DiskRequest { queue, token, op } = request;
@@ -37,10 +30,6 @@ fn complete(request: DiskRequest) -> Input {
     })
 }
 
-fn group(partition: u32) -> GroupId {
-    GroupId::partition(1, 2, partition).expect("a legal partition")
-}
-
 /// Planes joined without a queue of their own: frames and requests are handed over at once.
 struct World {
     planes: Vec<PartitionPlane>,
@@ -52,20 +41,7 @@ struct World {
 
 impl World {
     fn new(count: u8, groups: u32) -> Self {
-        let plane = |replica| {
-            PartitionPlane::start(
-                Config {
-                    cluster: CLUSTER,
-                    replica: ReplicaId(replica),
-                    replica_count: count,
-                    limits: Limits::default(),
-                    timers: biplane_vsr::Timers::default(),
-                    view_probe_attempts_max: 5,
-                    seed: u64::from(replica) + 1,
-                },
-                WALL,
-            )
-        };
+        let plane = |replica| PartitionPlane::start(config(replica, count), WALL);
         let planes = (0..count).map(plane).collect();
         let (work, out) = (Vec::new(), Vec::new());
         let mut world = Self {
@@ -135,34 +111,6 @@ impl World {
     }
 }
 
-fn request(number: u64, batch: &[u8], count: u32) -> FrameBuffer {
-    let mut body = vec![
-        22, 0, 0, 0, 1, 4, 1, 0, 0, 0, 1, 4, 2, 0, 0, 0, 2, 4, 0, 0, 0, 0,
-    ];
-    body.extend(count.to_le_bytes());
-    body.extend_from_slice(batch);
-    let mut header = RoutedRequestHeader::new(Command::Request);
-    header
-        .frame
-        .set_size(u32::try_from(HEADER_SIZE + body.len()).expect("a small frame"));
-    header.set_client(ClientId(7));
-    header.set_request(RequestNumber(number));
-    header.set_session(1);
-    header.set_operation(Operation::SendMessages);
-    header.set_group(group(0));
-    FrameBuffer::from_parts(&header, &body)
-}
-
-fn batch(count: usize, payload: usize) -> Vec<u8> {
-    let mut builder = BatchBuilder::new();
-    for id in 0..count {
-        builder
-            .push(id as u128 + 1, WALL, &vec![id as u8; payload], &[])
-            .expect("it fits");
-    }
-    builder.finish().expect("it fits")
-}
-
 fn appends(criterion: &mut Criterion) {
     for replicas in [1u8, 3] {
         for (count, payload) in [(1000, 1000), (1000, 100), (1, 100)] {
@@ -176,19 +124,14 @@ fn appends(criterion: &mut Criterion) {
                 bencher.iter_batched(
                     || {
                         number += 1;
-                        request(number, &batch, u32::try_from(count).expect("few messages"))
+                        submit(number, &batch, u32::try_from(count).expect("few messages"))
                     },
-                    |request| {
-                        let token = world.replies;
-                        let input = Input::Submit {
-                            token,
-                            group: self::group(0),
-                            request,
-                        };
+                    |input| {
+                        let replies = world.replies;
                         world.step(0, input);
                         world.run();
                         // A plane acknowledges only what each tick grants.
-                        while world.replies == token {
+                        while world.replies == replies {
                             world.tick(WALL);
                         }
                     },
@@ -207,38 +150,14 @@ fn polls(criterion: &mut Criterion) {
     let batch = batch(1000, 1000);
     for number in 1..=10 {
         world.tick(WALL);
-        let request = request(number, &batch, 1000);
-        world.step(
-            0,
-            Input::Submit {
-                token: number,
-                group: group(0),
-                request,
-            },
-        );
+        world.step(0, submit(number, &batch, 1000));
         world.run();
     }
     let mut bench = criterion.benchmark_group("poll/memory");
     for (name, offset, count) in [("whole batch", 3000, 1000), ("slice", 3500, 100)] {
-        let key = ConsumerKey::Consumer(1);
-        let strategy = Strategy::Offset(offset);
-        let query = PollQuery {
-            key,
-            strategy,
-            count,
-            auto_commit: false,
-            primary_only: false,
-        };
         bench.bench_function(name, |bencher| {
             bencher.iter(|| {
-                world.step(
-                    0,
-                    Input::Poll {
-                        token: 1,
-                        group: group(0),
-                        query,
-                    },
-                );
+                world.step(0, poll(offset, count));
                 black_box(world.body_bytes)
             });
         });

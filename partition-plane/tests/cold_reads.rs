@@ -30,8 +30,8 @@ fn offsets(world: &mut World, strategy: Strategy, count: u32) -> Vec<u64> {
     messages(&reply).iter().map(|(offset, _)| *offset).collect()
 }
 
-/// Begins a poll of the oldest message, and returns its read without running it.
-fn begin_poll(world: &mut World) -> biplane_journal::DiskRequest {
+/// The outputs of a poll of the oldest message, on which nothing acts.
+fn poll_oldest(world: &mut World) -> Vec<Output> {
     let poll = Input::Poll {
         token: TOKEN,
         group: group(),
@@ -39,6 +39,12 @@ fn begin_poll(world: &mut World) -> biplane_journal::DiskRequest {
     };
     let mut out = Vec::new();
     world.call(0, |plane, _| plane.step(poll, &mut out));
+    out
+}
+
+/// Begins a poll of the oldest message, and returns its read without running it.
+fn begin_poll(world: &mut World) -> biplane_journal::DiskRequest {
+    let mut out = poll_oldest(world);
     match out.pop() {
         Some(Output::Disk(read)) if out.is_empty() => read,
         other => panic!("{other:?}"),
@@ -260,13 +266,7 @@ fn retries_of_late_polls_do_not_lengthen_the_queue_without_end() {
         world.tick(world.limits.poll_ticks_max);
         world.answers.remove(&TOKEN);
     }
-    let poll = Input::Poll {
-        token: TOKEN,
-        group: group(),
-        query: poll_query(Strategy::First, 1),
-    };
-    let mut out = Vec::new();
-    world.call(0, |plane, _| plane.step(poll, &mut out));
+    let out = poll_oldest(&mut world);
     let [Output::PollReply { reply, .. }] = &out[..] else {
         panic!("{out:?}");
     };

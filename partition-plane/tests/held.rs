@@ -6,13 +6,12 @@ use biplane_partition_plane::{
     Arrears, ConsumerKey, DurabilityPolicy, Input, Kept, Limits, LossCause, PartitionPlane,
     RecoveryOptions, Strategy, TopicOptions,
 };
-use biplane_wire::GroupId;
 
 use crate::forks::contains;
-use crate::support::host::Spec;
 use crate::support::steps::{file, plane, restart_all};
 use crate::support::world::World;
 use crate::support::*;
+use crate::tail::add_siblings;
 
 pub(crate) const KEY: ConsumerKey = ConsumerKey::Consumer(1);
 const PARENT: &str = "streams/1/topics/2/partitions";
@@ -298,18 +297,7 @@ fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
         options.hold_ticks = 320;
         options.deferring_partitions_max = 3;
     });
-    let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
-    let sibling = |group| Spec {
-        group,
-        ..spec(world.spec.options.clone())
-    };
-    let siblings = groups.map(sibling).to_vec();
-    world.add_siblings(siblings);
-    world.tick(SETTLE_TICKS);
-    for group in groups {
-        world.submit_to(0, group, send_request_to(group, 0x55, &[text(0)]));
-    }
-    world.tick(SETTLE_TICKS);
+    let groups = add_siblings(&mut world, 4..9);
     let mut waiting = Vec::new();
     for _ in 0..320 {
         let states = groups.iter().filter_map(|id| plane(&world, 0).status(*id));
@@ -324,17 +312,7 @@ fn only_so_many_partitions_hold_and_their_cohorts_take_turns() {
 fn a_host_with_a_slow_disk_lowers_the_number_of_holders() {
     let mut world = start(Limits::tiny(), TopicOptions::default(), |_| {});
     world.nodes[0].conditions.deferring_partitions_max = 2;
-    let groups = [4, 5, 6, 7, 8].map(|id| GroupId::partition(1, 2, id).unwrap());
-    let sibling = |group| Spec {
-        group,
-        ..spec(world.spec.options.clone())
-    };
-    world.add_siblings(groups.map(sibling).to_vec());
-    world.tick(SETTLE_TICKS);
-    for group in groups {
-        world.submit_to(0, group, send_request_to(group, 0x55, &[text(0)]));
-    }
-    world.tick(SETTLE_TICKS);
+    let groups = add_siblings(&mut world, 4..9);
     let holders = [0, 1].map(|node| {
         let states = groups
             .iter()

@@ -7,21 +7,14 @@
 
 use allocation_counter::measure;
 use biplane_journal::{DiskCompletion, DiskOp, DiskReply, DiskRequest};
-use biplane_partition_plane::{
-    Config, ConsumerKey, Input, Limits, Output, PartitionPlane, PollQuery, Strategy, TopicOptions,
-};
+use biplane_partition_plane::{Input, Output, PartitionPlane, TopicOptions};
 use biplane_wire::meter::{self, Moved};
-use biplane_wire::{
-    BatchBuilder, ClientId, ClusterId, Command, FrameBuffer, GroupId, HEADER_SIZE, Operation,
-    ReplicaId, RequestNumber, RoutedRequestHeader, View, decode_replica,
-};
+use biplane_wire::{ReplicaId, decode_replica};
 
-use crate::support::host;
+use crate::support::bare::{Nothing, WALL, batch, config, group, poll, submit};
 use crate::support::host::Spec;
-use crate::support::nothing::Nothing;
+use crate::support::{self, host};
 
-const CLUSTER: ClusterId = ClusterId(1);
-const WALL: u64 = 1_700_000_000_000_000;
 const REPLICAS: u8 = 3;
 /// Sent between two ticks. A plane acknowledges only what each tick grants.
 const TICK_BYTES: u64 = 4 << 20;
@@ -29,10 +22,6 @@ const TICK_BYTES: u64 = 4 << 20;
 const WHEEL_TICKS: u64 = 1024;
 /// Longer than the flush delay, and odd, so that the flushes of the warm-up use every slot.
 const WARM_UP_PAUSE_TICKS: u64 = 21;
-
-fn group() -> GroupId {
-    GroupId::partition(1, 2, 0).expect("a legal partition")
-}
 
 /// What one step of a plane cost.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,15 +57,7 @@ impl World {
     fn new(options: TopicOptions) -> Self {
         let plane = |replica| {
             PartitionPlane::start_with(
-                Config {
-                    cluster: CLUSTER,
-                    replica: ReplicaId(replica),
-                    replica_count: REPLICAS,
-                    limits: Limits::default(),
-                    timers: biplane_vsr::Timers::default(),
-                    view_probe_attempts_max: 5,
-                    seed: u64::from(replica) + 1,
-                },
+                config(replica, REPLICAS),
                 WALL,
                 // This disk stores nothing that a scrub could read.
                 |recovery| recovery.scrub_bytes_per_second = 0,
@@ -92,14 +73,9 @@ impl World {
             cost: Default::default(),
         };
         let spec = Spec {
-            group: group(),
+            group: group(0),
             created_revision: 1,
-            created_view: View(0),
-            is_new: true,
-            options,
-            purge_generation: 0,
-            deleted_up_to: 0,
-            converts: false,
+            ..support::spec(options)
         };
         for at in 0..usize::from(REPLICAS) {
             host::open(
@@ -170,12 +146,7 @@ impl World {
     }
 
     fn send(&mut self, number: u64, batch: &[u8], count: u32) {
-        let input = Input::Submit {
-            token: number,
-            group: group(),
-            request: request(number, batch, count),
-        };
-        self.step(0, input);
+        self.step(0, submit(number, batch, count));
         self.run();
         self.answer_disk();
     }
@@ -194,34 +165,6 @@ impl World {
             self.run();
         }
     }
-}
-
-fn request(number: u64, batch: &[u8], count: u32) -> FrameBuffer {
-    let mut body = vec![
-        22, 0, 0, 0, 1, 4, 1, 0, 0, 0, 1, 4, 2, 0, 0, 0, 2, 4, 0, 0, 0, 0,
-    ];
-    body.extend(count.to_le_bytes());
-    body.extend_from_slice(batch);
-    let mut header = RoutedRequestHeader::new(Command::Request);
-    header
-        .frame
-        .set_size(u32::try_from(HEADER_SIZE + body.len()).expect("a small frame"));
-    header.set_client(ClientId(7));
-    header.set_request(RequestNumber(number));
-    header.set_session(1);
-    header.set_operation(Operation::SendMessages);
-    header.set_group(group());
-    FrameBuffer::from_parts(&header, &body)
-}
-
-fn batch(count: usize, payload: usize) -> Vec<u8> {
-    let mut builder = BatchBuilder::new();
-    for id in 0..count {
-        builder
-            .push(id as u128 + 1, WALL, &vec![id as u8; payload], &[])
-            .expect("it fits");
-    }
-    builder.finish().expect("it fits")
 }
 
 /// Cost per batch of each replica, over `batches` batches after as many that warm up.
@@ -285,16 +228,7 @@ fn a_poll_from_memory_copies_and_hashes_no_payload() {
     let batch = batch(1000, 1000);
     let mut world = World::new(TopicOptions::default());
     for number in 1..=5 {
-        let request = request(number, &batch, 1000);
-        let (token, group) = (number, group());
-        world.step(
-            0,
-            Input::Submit {
-                token,
-                group,
-                request,
-            },
-        );
+        world.step(0, submit(number, &batch, 1000));
         world.run();
         // The first of a partition waits for its files.
         world.answer_disk();
@@ -303,22 +237,7 @@ fn a_poll_from_memory_copies_and_hashes_no_payload() {
     for (what, offset, count) in [("whole batches", 1000, 3000), ("a slice", 1500, 700)] {
         world.cost = Default::default();
         world.polled = 0;
-        let query = PollQuery {
-            key: ConsumerKey::Consumer(1),
-            strategy: Strategy::Offset(offset),
-            count,
-            auto_commit: false,
-            primary_only: false,
-        };
-        let (token, group) = (1, group());
-        world.step(
-            0,
-            Input::Poll {
-                token,
-                group,
-                query,
-            },
-        );
+        world.step(0, poll(offset, count));
         let Cost {
             allocations, moved, ..
         } = world.cost[0];

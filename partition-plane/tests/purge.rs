@@ -32,9 +32,7 @@ fn is_purged(world: &World, at: usize, generation: u64) -> bool {
 /// three messages follow.
 fn with_late_backup(options: TopicOptions, before: u64) -> World {
     let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-    (0..before).for_each(|n| {
-        world.send(&[text(n)]);
-    });
+    send_each(&mut world, 0..before);
     world.converge(200);
     assert_eq!(world.primary(), Some(0));
     let spec = purged(&world, 1);
@@ -61,6 +59,21 @@ fn assert_all_have_three(world: &mut World) {
         .collect();
     for at in 0..3 {
         assert_eq!(world.all_messages(at), expected, "node {at}");
+    }
+}
+
+fn send_each(world: &mut World, numbers: std::ops::Range<u64>) {
+    for n in numbers {
+        world.send(&[text(n)]);
+    }
+}
+
+/// Three messages, and then many stores of an offset.
+fn run_ahead(world: &mut World) {
+    send_each(world, 100..103);
+    for n in 1..60 {
+        world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
+        world.tick(1);
     }
 }
 
@@ -105,9 +118,7 @@ fn late_backup_that_leads_serves_what_was_confirmed() {
 fn backup_that_was_cut_off_during_a_purge_catches_up() {
     for options in policies() {
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-        (0..5).for_each(|n| {
-            world.send(&[text(n)]);
-        });
+        send_each(&mut world, 0..5);
         world.converge(200);
         world.cut = vec![(0, 2), (2, 0), (1, 2), (2, 1)];
         let spec = purged(&world, 1);
@@ -130,9 +141,7 @@ fn backup_that_was_cut_off_during_a_purge_catches_up() {
 fn two_purges_in_a_row_leave_what_came_after_the_second() {
     for options in policies() {
         let mut world = World::new(3, Limits::tiny(), spec(options), 1);
-        (0..5).for_each(|n| {
-            world.send(&[text(n)]);
-        });
+        send_each(&mut world, 0..5);
         for (generation, nodes) in [(1, vec![0]), (2, vec![0, 1]), (2, vec![2])] {
             let spec = purged(&world, generation);
             for at in nodes {
@@ -153,9 +162,7 @@ fn two_purges_in_a_row_leave_what_came_after_the_second() {
 #[test]
 fn restarted_backup_takes_a_purge_with_the_state() {
     let mut world = cluster(3);
-    (0..12).for_each(|n| {
-        world.send(&[text(n)]);
-    });
+    send_each(&mut world, 0..12);
     world.converge(300);
     world.crash(2, false);
     let purge = purged(&world, 1);
@@ -163,13 +170,7 @@ fn restarted_backup_takes_a_purge_with_the_state() {
         world.update(at, purge.clone());
     }
     assert!(world.run_until(300, |world| is_purged(world, 0, 1)));
-    for n in 0..3 {
-        world.send(&[text(100 + n)]);
-    }
-    for n in 1..60 {
-        world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
-        world.tick(1);
-    }
+    run_ahead(&mut world);
     world.boot(2);
     world.converge(300);
     assert!(is_purged(&world, 2, 1), "{}", world.picture());
@@ -184,9 +185,7 @@ fn power_that_fails_in_the_middle_of_a_purge_leaves_replicas_equal() {
     for options in policies() {
         for ticks in 0..8 {
             let mut world = World::new(3, Limits::tiny(), spec(options.clone()), 1);
-            (0..5).for_each(|n| {
-                world.send(&[text(n)]);
-            });
+            send_each(&mut world, 0..5);
             world.converge(200);
             let spec = purged(&world, 1);
             for at in 0..3 {
@@ -339,13 +338,7 @@ fn crash_in_the_install_of_a_state_from_after_a_purge_is_no_divergence() {
         world.crash(2, false);
         let purge = purged(&world, 1);
         (0..2).for_each(|at| world.update(at, purge.clone()));
-        for n in 0..3 {
-            world.send(&[text(100 + n)]);
-        }
-        for n in 1..60 {
-            world.submit(0, store_request(0x77, n, ConsumerKey::Consumer(1), 1));
-            world.tick(1);
-        }
+        run_ahead(&mut world);
         world.stalled.push(2);
         world.boot(2);
         for _ in 0..steps {

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use biplane_journal::{DiskOp, Fate};
 use biplane_partition_plane::offline::{Contents, StoppedNode, restored_files};
-use biplane_partition_plane::{CHECKPOINTS_FILE, Input, LossCause};
+use biplane_partition_plane::{CHECKPOINTS_FILE, DurabilityPolicy, Input, LossCause};
 
 use self::cases::*;
 use crate::forks::contains;
@@ -16,12 +16,15 @@ use crate::support::steps::{execute, file, identity, plane};
 use crate::support::world::World;
 use crate::support::*;
 
-#[test]
-fn a_damaged_purge_record_costs_nothing_and_hides_no_later_purge() {
-    for (count, policy) in [1, 3]
+fn sizes_and_policies() -> impl Iterator<Item = (usize, DurabilityPolicy)> {
+    [1, 3]
         .into_iter()
         .flat_map(|it| POLICIES.map(|policy| (it, policy)))
-    {
+}
+
+#[test]
+fn a_damaged_purge_record_costs_nothing_and_hides_no_later_purge() {
+    for (count, policy) in sizes_and_policies() {
         let mut image = Image::of(purged(count, policy), End::Kill);
         for (name, what) in [
             (GENERATION, Harm::Delete),
@@ -39,10 +42,7 @@ fn a_damaged_purge_record_costs_nothing_and_hides_no_later_purge() {
 
 #[test]
 fn the_finished_purge_of_an_older_release_takes_no_later_message() {
-    for (count, policy) in [1, 3]
-        .into_iter()
-        .flat_map(|it| POLICIES.map(|policy| (it, policy)))
-    {
+    for (count, policy) in sizes_and_policies() {
         let how = if count == 1 { End::Stop } else { End::Kill };
         let mut image = Image::of(purged(count, policy), how).of_older_release();
         assert_costs_nothing(image.harmed(GENERATION, Harm::Delete, count));
@@ -321,10 +321,7 @@ fn is_silently_short(world: &mut World) -> bool {
 #[ignore = "slow: scripts/test-thorough"]
 fn no_file_of_the_folder_loses_data_silently() {
     let mut silent = Vec::new();
-    for (count, policy) in [1, 3]
-        .into_iter()
-        .flat_map(|it| POLICIES.map(|policy| (it, policy)))
-    {
+    for (count, policy) in sizes_and_policies() {
         for how in ENDS {
             let mut world = purged(count, policy);
             if count == 1 {

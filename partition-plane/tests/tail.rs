@@ -61,7 +61,7 @@ pub(crate) fn add_siblings(world: &mut World, ids: std::ops::Range<u32>) -> Vec<
     let groups = Vec::from_iter(ids.map(|id| GroupId::partition(1, 2, id).unwrap()));
     let sibling = |group: &GroupId| Spec {
         group: *group,
-        ..spec(TopicOptions::default())
+        ..spec(world.spec.options.clone())
     };
     world.add_siblings(groups.iter().map(sibling).collect());
     world.tick(SETTLE_TICKS);

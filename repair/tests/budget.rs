@@ -18,15 +18,7 @@ fn budget_lets_groups_in_one_by_one() {
     for _ in 0..4 {
         budget.begin_tick();
         for (index, backup) in groups.iter_mut().enumerate() {
-            backup.walk();
-            let Backup {
-                requester,
-                view,
-                need,
-                out,
-                ..
-            } = backup;
-            requester.tick(view, need.as_ref(), &mut budget, out);
+            backup.tick_within(&mut budget);
             if !backup.sent().is_empty() {
                 first_sent.push(index);
             }
@@ -37,15 +29,7 @@ fn budget_lets_groups_in_one_by_one() {
     for _ in 0..2 {
         budget.begin_tick();
         for backup in &mut groups {
-            backup.walk();
-            let Backup {
-                requester,
-                view,
-                need,
-                out,
-                ..
-            } = backup;
-            requester.tick(view, need.as_ref(), &mut budget, out);
+            backup.tick_within(&mut budget);
         }
     }
     assert!(groups[2].requester.has_session(), "a place became free");
@@ -61,15 +45,7 @@ fn group_without_luck_steps_back_for_those_who_wait() {
     for _ in 0..8 * RETRY {
         budget.begin_tick();
         for (index, backup) in groups.iter_mut().enumerate() {
-            backup.walk();
-            let Backup {
-                requester,
-                view,
-                need,
-                out,
-                ..
-            } = backup;
-            requester.tick(view, need.as_ref(), &mut budget, out);
+            backup.tick_within(&mut budget);
             asked[index] += backup.sent().len();
         }
     }

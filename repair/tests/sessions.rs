@@ -115,14 +115,10 @@ fn suffix_and_prompt_do_not_wait() {
     adopted.walk();
     let mut need = adopted.need.clone().expect("something is missing");
     need.kind = NeedKind::Suffix;
-    let Backup {
-        requester,
-        view,
-        budget,
-        out,
-        ..
-    } = &mut adopted;
-    requester.advance(view, Some(&need), budget, out);
+    let (budget, out) = (&mut adopted.budget, &mut adopted.out);
+    adopted
+        .requester
+        .advance(&adopted.view, Some(&need), budget, out);
     assert_eq!(adopted.sent().len(), 1);
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::backup::site::Site;
 
 use crate::support::dev_cluster::text;
-use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::web::{WebAnswer, WebRequest};
 use crate::support::{server, shim};
 
 /// Nodes with the topics, of which `node` loads a shim.
@@ -29,21 +29,9 @@ fn with_shim(nodes: usize, node: usize, variables: &[(&str, &str)]) -> (Site, sh
 
 /// One HTTP request, as `METHOD /target`, repeated while the node answers 503.
 fn http(site: &mut Site, node: usize, bearer: &str, line: &str, body: &Value) -> WebAnswer {
-    let ((method, target), body) = (line.split_once(' ').unwrap(), body.to_string());
-    let request = WebRequest {
-        method,
-        target,
-        bearer: Some(bearer).filter(|it| !it.is_empty()),
-        content_type: Some("application/json"),
-        body: (method != "GET").then_some(body.as_bytes()),
-        ..WebRequest::default()
-    };
-    site.cluster.wait(line, |cluster| {
-        match web::send(cluster.ports(node).http.address, &request)? {
-            answer if answer.status == 503 => Err(answer.text()),
-            answer => Ok(answer),
-        }
-    })
+    let (method, target) = line.split_once(' ').unwrap();
+    let request = WebRequest::new(method, target, Some(bearer).filter(|it| !it.is_empty()));
+    site.cluster.ask_until_served(node, request, body)
 }
 
 /// The token of a login, unless it is refused.

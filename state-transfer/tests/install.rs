@@ -112,6 +112,21 @@ fn refusal(change: impl FnOnce(&mut Case)) -> PartitionRefusal {
     case.check().expect_err("it must not be installed")
 }
 
+fn persisted_with_empty_chain() -> Case {
+    let mut case = Case::new();
+    (
+        case.persisted,
+        case.offer.commit_op,
+        case.offer.commit_max_local,
+    ) = (true, Op(0), Op(0));
+    case.commit_min = 0;
+    case.offsets.checkpoint = Checkpoint::Known {
+        checksum: Checksum::ZERO,
+        prepare: None,
+    };
+    case
+}
+
 #[test]
 fn sound_download_is_installed_in_durable_order() {
     let install = Case::new().check().expect("it holds");
@@ -224,17 +239,7 @@ fn persisted_partition_needs_its_checkpoint_and_moves_its_log_aside() {
         missing,
         PartitionRefusal::Checkpoint(CheckpointDefect::Missing)
     );
-    let mut case = Case::new();
-    (
-        case.persisted,
-        case.offer.commit_op,
-        case.offer.commit_max_local,
-    ) = (true, Op(0), Op(0));
-    case.commit_min = 0;
-    case.offsets.checkpoint = Checkpoint::Known {
-        checksum: Checksum::ZERO,
-        prepare: None,
-    };
+    let case = persisted_with_empty_chain();
     let steps = case.check().expect("an empty chain").steps();
     let at = |wanted: &InstallStep| steps.iter().position(|step| step == wanted);
     assert_eq!(at(&InstallStep::BackUpPrepareLog), Some(1));
@@ -274,17 +279,7 @@ fn failure_loses_nothing_before_the_old_segments_go() {
     );
     let renaming = InstallStep::RenameLog { base_offset: 30 };
     assert_eq!(after(renaming), AfterFailure::ConvergeEmpty);
-    let mut case = Case::new();
-    (
-        case.persisted,
-        case.offer.commit_op,
-        case.offer.commit_max_local,
-    ) = (true, Op(0), Op(0));
-    case.commit_min = 0;
-    case.offsets.checkpoint = Checkpoint::Known {
-        checksum: Checksum::ZERO,
-        prepare: None,
-    };
+    let case = persisted_with_empty_chain();
     let persisted = case.check().expect("it holds");
     assert_eq!(
         persisted.after_failure(&InstallStep::RemoveSegments),

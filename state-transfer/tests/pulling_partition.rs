@@ -16,6 +16,13 @@ use crate::support::{
 
 const RETRY: u32 = 10;
 
+fn repairing() -> Gate {
+    Gate::Partition(PartitionGate {
+        repairing: true,
+        ..support::partition_gate()
+    })
+}
+
 #[test]
 fn chunks_are_pulled_in_lockstep_and_may_be_short() {
     let (mut node, mut source) = node_and_partition();
@@ -124,10 +131,7 @@ fn big_provider() -> Provider {
 #[test]
 fn partition_pauses_after_a_transient_refusal_and_asks_the_primary_again() {
     let (mut node, mut source) = node_and_partition();
-    source.gate = Gate::Partition(PartitionGate {
-        repairing: true,
-        ..support::partition_gate()
-    });
+    source.gate = repairing();
     let refusal = started(&mut node, &mut source);
     assert_eq!(describe(&refusal), "later");
     node.receive(SERVER, &refusal);
@@ -170,10 +174,7 @@ fn pauses_grow_to_about_a_minute_and_each_attempt_moves_on() {
 #[test]
 fn pause_starts_over_when_a_peer_says_later() {
     let (mut node, mut source) = node_and_partition();
-    source.gate = Gate::Partition(PartitionGate {
-        repairing: true,
-        ..support::partition_gate()
-    });
+    source.gate = repairing();
     node.start(SERVER);
     assert_eq!(pause_after_silence(&mut node), 2);
     assert_eq!(pause_after_silence(&mut node), 4);
@@ -189,10 +190,7 @@ fn pause_starts_over_when_a_peer_says_later() {
 #[test]
 fn primary_passes_a_silent_peer_over_for_a_while_when_another_says_later() {
     let (mut node, mut source) = node_and_partition();
-    source.gate = Gate::Partition(PartitionGate {
-        repairing: true,
-        ..support::partition_gate()
-    });
+    source.gate = repairing();
     node.view.view = View(PULLER.0.into());
     let silent = ReplicaId(3 - PULLER.0 - SERVER.0);
     node.start(silent);

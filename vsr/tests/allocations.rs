@@ -5,8 +5,6 @@
 //! has evicted for the next requests, and so all of a group of three allocates nothing: building
 //! requests, admitting, carrying, decoding, acknowledging, committing, evicting.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::collections::VecDeque;
 
 use biplane_vsr::{Admission, Boot, Input, Limits, Output, Replica, WakeWheel};
@@ -16,51 +14,9 @@ use crate::support;
 use crate::support::node::TestPlane;
 use crate::support::{Kind, config, frames};
 
-thread_local! {
-    static COUNT: Cell<Option<u64>> = const { Cell::new(None) };
-}
-
-/// Counts what this thread allocates between [`counted`] and its end.
-struct Counting;
-
-fn note() {
-    let _ = COUNT.try_with(|count| count.set(count.get().map(|sum| sum + 1)));
-}
-
-// SAFETY: every call goes to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note();
-        // SAFETY: the caller keeps the contract of the trait.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note();
-        // SAFETY: as above.
-        unsafe { System.alloc_zeroed(layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note();
-        // SAFETY: as above.
-        unsafe { System.realloc(pointer, layout, size) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: as above.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
-
 /// Allocations of `work` on this thread.
 fn counted(work: impl FnOnce()) -> u64 {
-    COUNT.set(Some(0));
-    work();
-    COUNT.take().unwrap_or_default()
+    allocation_counter::measure(work).count_total
 }
 
 struct Group {

@@ -1,11 +1,7 @@
 //! What the handshake tests share: the inputs of the published vectors, frames written as runs of
 //! bytes, and both roles on one wire.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test binary uses its own part"
-)]
+#![allow(unreachable_pub)]
 
 use biplane_handshake::{
     Acceptor, Action, AfterHello, AwaitChallenge, AwaitFinish, Channel, Dialer, Established, Frame,

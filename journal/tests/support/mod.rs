@@ -1,7 +1,7 @@
 //! What the tests of this crate share: chains of prepares, and a log driven over a disk in
 //! memory.
 
-#![allow(dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use std::ops::RangeInclusive;
 

@@ -15,6 +15,7 @@ use biplane_wire::{
     StateTransferTargetHeader, View, decode_replica,
 };
 
+use super::bodies::{create_group, create_topic, group, name};
 use super::prng::Prng;
 
 /// What a token was answered with.
@@ -389,8 +390,7 @@ impl Cluster {
         }
     }
 
-    /// Logs out at a node and gives the outcome.
-    pub fn logout(&mut self, index: usize, client: ClientId, session: u64, request: u64) -> Answer {
+    fn begin_logout(&mut self, index: usize, client: ClientId, session: u64, request: u64) -> u64 {
         let token = self.token();
         self.input(
             index,
@@ -401,22 +401,18 @@ impl Cluster {
                 request,
             },
         );
+        token
+    }
+
+    /// Logs out at a node and gives the outcome.
+    pub fn logout(&mut self, index: usize, client: ClientId, session: u64, request: u64) -> Answer {
+        let token = self.begin_logout(index, client, session, request);
         self.await_answer(token)
     }
 
     /// A connection with a session ended at a node.
     pub fn disconnect(&mut self, index: usize, client: ClientId, session: u64) {
-        let token = self.token();
-        let request = DISCONNECT_REQUEST;
-        self.input(
-            index,
-            Input::Logout {
-                token,
-                client,
-                session,
-                request,
-            },
-        );
+        self.begin_logout(index, client, session, DISCONNECT_REQUEST);
         self.settle();
     }
 
@@ -546,6 +542,19 @@ impl Client {
             session,
             next: 1,
         }
+    }
+
+    /// The requests that create a stream, a topic and a group, and join the group.
+    pub fn requests_to_join(&mut self, partitions: u32) -> [Request; 4] {
+        [
+            self.request(Operation::CreateStream, name("s")),
+            self.request(
+                Operation::CreateTopic,
+                create_topic(0, partitions, "t", &[]),
+            ),
+            self.request(Operation::CreateConsumerGroup, create_group(0, 0, "g")),
+            self.request(Operation::JoinConsumerGroup, group(0, 0, 0)),
+        ]
     }
 
     /// The next request.

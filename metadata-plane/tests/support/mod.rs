@@ -1,10 +1,6 @@
 //! Helpers of several test files.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file uses some of the helpers"
-)]
+#![allow(unreachable_pub)]
 
 pub mod bodies;
 pub mod cluster;

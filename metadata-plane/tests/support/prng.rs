@@ -1,30 +1,22 @@
-//! A small seeded generator for tests (xorshift with a multiplier).
+//! Seeded choices for tests.
 
 /// The generator.
-pub struct Prng(u64);
+pub struct Prng(biplane_vsr::Prng);
 
 impl Prng {
-    /// From a seed; zero is replaced.
+    /// From a seed.
     pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
-    }
-
-    /// The next number.
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
+        Self(biplane_vsr::Prng::new(seed))
     }
 
     /// A number below `bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+        self.0.up_to(bound - 1)
     }
 
     /// A small number as u32.
     pub fn small(&mut self, bound: u32) -> u32 {
-        (self.next() % u64::from(bound)) as u32
+        self.below(bound.into()) as u32
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests the scheduling of groups. A partition with ten sends a second must be visited on few
 //! ticks, and must still meet its flush deadline.
 
+#[allow(dead_code, reason = "shared with the integration tests")]
 #[path = "../../tests/support/mod.rs"]
 mod support;
 

@@ -2,12 +2,12 @@
 //!
 //! Time passes in ticks; between two ticks every frame is delivered and every disk request
 //! executed, unless a test delays some. All choices come from a seeded generator.
-#![allow(dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
+pub mod bare;
 pub mod cost;
 pub mod host;
 mod node;
-pub mod nothing;
 pub mod space;
 pub mod steps;
 pub mod world;

@@ -3,8 +3,6 @@
 //! The models keep prepares in a map and walk commits the simplest way there is; what they test
 //! is the crate's behaviour between them.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
-
 mod dump;
 
 use std::collections::BTreeMap;
@@ -32,6 +30,14 @@ pub(crate) fn golden_message(dump: &str) -> Message {
 
 pub(crate) fn partition_group() -> GroupId {
     GroupId::partition(0, 0, 1).expect("a legal key")
+}
+
+fn plane_of(group: GroupId) -> PlaneKind {
+    if group.is_metadata() {
+        PlaneKind::Metadata
+    } else {
+        PlaneKind::Partition
+    }
 }
 
 /// A chain of prepares from op 1 on, as one primary would build it.
@@ -92,11 +98,7 @@ impl Server {
     pub(crate) fn new(group: GroupId, from: u64, commit_max: u64, head: u64) -> Self {
         let mut log = chain(group, head);
         log.retain(|op, _| *op >= from);
-        let plane = if group.is_metadata() {
-            PlaneKind::Metadata
-        } else {
-            PlaneKind::Partition
-        };
+        let plane = plane_of(group);
         let facts = ServeFacts {
             cluster: CLUSTER,
             replica: SERVER,
@@ -178,11 +180,7 @@ pub(crate) struct Backup {
 impl Backup {
     /// A backup of view 3 (primary 0 of three) that applied `commit_min` of `commit_max`.
     pub(crate) fn new(group: GroupId, commit_min: u64, commit_max: u64, seed: u64) -> Self {
-        let plane = if group.is_metadata() {
-            PlaneKind::Metadata
-        } else {
-            PlaneKind::Partition
-        };
+        let plane = plane_of(group);
         let requester = Requester::new(RequesterConfig {
             cluster: CLUSTER,
             group,
@@ -256,16 +254,16 @@ impl Backup {
     pub(crate) fn tick(&mut self) {
         self.walk();
         self.budget.begin_tick();
-        let Self {
-            requester,
-            view,
-            need,
-            budget,
-            out,
-            ..
-        } = self;
-        requester.tick(view, need.as_ref(), budget, out);
+        let (need, budget) = (self.need.as_ref(), &mut self.budget);
+        self.requester.tick(&self.view, need, budget, &mut self.out);
         self.settle();
+    }
+
+    /// A tick under a budget that several groups share.
+    pub(crate) fn tick_within(&mut self, budget: &mut Budget) {
+        self.walk();
+        self.requester
+            .tick(&self.view, self.need.as_ref(), budget, &mut self.out);
     }
 
     pub(crate) fn ticks(&mut self, count: u32) {
@@ -274,15 +272,9 @@ impl Backup {
 
     pub(crate) fn advance(&mut self) {
         self.walk();
-        let Self {
-            requester,
-            view,
-            need,
-            budget,
-            out,
-            ..
-        } = self;
-        requester.advance(view, need.as_ref(), budget, out);
+        let (need, budget) = (self.need.as_ref(), &mut self.budget);
+        self.requester
+            .advance(&self.view, need, budget, &mut self.out);
         self.settle();
     }
 
@@ -291,28 +283,27 @@ impl Backup {
             Ok(ReplicaFrame::RepairPrepare(typed)) => self.ingest(typed.into_message()),
             Ok(ReplicaFrame::RepairDone(typed)) => {
                 self.walk();
-                let Self {
-                    requester,
-                    view,
+                let (need, budget) = (self.need.as_ref(), &mut self.budget);
+                self.requester.on_done(
+                    &self.view,
                     need,
+                    typed.header(),
+                    &NoHistory,
                     budget,
-                    out,
-                    ..
-                } = self;
-                requester.on_done(view, need.as_ref(), typed.header(), &NoHistory, budget, out);
+                    &mut self.out,
+                );
                 self.settle();
             }
             Ok(ReplicaFrame::RangeEvicted(typed)) => {
                 self.walk();
-                let Self {
-                    requester,
-                    view,
+                let (need, budget) = (self.need.as_ref(), &mut self.budget);
+                self.requester.on_range_evicted(
+                    &self.view,
                     need,
+                    typed.header(),
                     budget,
-                    out,
-                    ..
-                } = self;
-                requester.on_range_evicted(view, need.as_ref(), typed.header(), budget, out);
+                    &mut self.out,
+                );
                 self.settle();
             }
             Ok(other) => panic!("not for a requester: {other:?}"),

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use biplane_wire::request::ConsumerGroupRequest;
-use biplane_wire::{Codec as _, Identifier, Operation};
+use biplane_wire::Operation;
 use serde_json::json;
 
-use crate::backup::site::{STREAM, Site, TOPICS};
+use crate::backup::site::Site;
 use crate::support::ensure;
 use crate::support::raw_client::RawClient;
 
@@ -17,20 +16,12 @@ fn a_member_that_logs_in_again_at_a_backup_stays_until_that_node_is_gone() {
     site.cluster.set_all("IGGY_HEARTBEAT_INTERVAL", "3s");
     site.start();
     site.create_topics();
-    let groups = format!("/streams/{STREAM}/topics/{}/consumer-groups", TOPICS[0]);
-    site.call("POST", &groups, json!({ "name": "g" }));
-    let [stream, topic, group] =
-        [STREAM, TOPICS[0], "g"].map(|name| Identifier::named(name).unwrap());
-    let join = ConsumerGroupRequest {
-        stream,
-        topic,
-        group,
-    };
+    let (_, join) = site.create_group();
     let primary = site.cluster.primary();
     let backup = (primary + 1) % 3;
     let mut first = site.cluster.raw(primary);
     first
-        .write_next(Operation::JoinConsumerGroup, &join.encode())
+        .write_next(Operation::JoinConsumerGroup, &join)
         .unwrap();
     let mut second = RawClient::resume(site.cluster.address(backup), first.request_id()).unwrap();
     drop(first);

@@ -90,16 +90,21 @@ impl Site {
     }
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn sends_wait_in_their_order_while_the_backups_pause() {
-    let mut site = Site::start(3);
+fn send_to_paused_backups(site: &mut Site) -> Vec<Pipeline> {
     let mut clients = Vec::from_iter((0..4).map(|client| site.pipeline(client)));
     site.signal_backups(Signal::STOP);
     for client in &mut clients {
         client.send(1..=150);
         client.assert_only_a_ping_is_answered();
     }
+    clients
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn sends_wait_in_their_order_while_the_backups_pause() {
+    let mut site = Site::start(3);
+    let mut clients = send_to_paused_backups(&mut site);
     // It passes the waiting sends, whose numbers then lie behind the partition's window.
     let store = store_body("s", "t", 0, 0);
     clients[3].post(151, Operation::StoreConsumerOffset, &store);
@@ -173,12 +178,7 @@ fn a_ping_passes_a_metadata_write_that_waits() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_stop_refuses_the_sends_that_wait() {
     let mut site = Site::start(3);
-    let mut clients = Vec::from_iter((0..4).map(|client| site.pipeline(client)));
-    site.signal_backups(Signal::STOP);
-    for client in &mut clients {
-        client.send(1..=150);
-        client.assert_only_a_ping_is_answered();
-    }
+    let mut clients = send_to_paused_backups(&mut site);
     site.cluster.signal(site.primary, Signal::TERM);
     for number in 1..=150 {
         assert_eq!(clients[3].answer(), (number, NOT_ACCEPTED));

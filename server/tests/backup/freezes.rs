@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use biplane_wire::request::ConsumerGroupRequest;
-use biplane_wire::{Codec as _, Identifier, Operation};
-use serde_json::json;
+use biplane_wire::Operation;
 
 use super::finals::{FINAL, freeze};
 use super::site::{STREAM, Site, TOPICS, assert_says, flip, listed, messages, program, succeeds};
@@ -18,18 +16,10 @@ use crate::support::{PASSWORD, USER, ensure, server, wait_until};
 fn a_final_generation_keeps_its_name_when_a_member_of_a_group_leaves() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");
-    let groups = format!("/streams/{STREAM}/topics/{}/consumer-groups", TOPICS[0]);
-    site.call("POST", &groups, json!({ "name": "g" }));
-    let [stream, topic, group] =
-        [STREAM, TOPICS[0], "g"].map(|name| Identifier::named(name).unwrap());
-    let join = ConsumerGroupRequest {
-        stream,
-        topic,
-        group,
-    };
+    let (groups, join) = site.create_group();
     let mut member = site.cluster.raw(0);
     member
-        .write_next(Operation::JoinConsumerGroup, &join.encode())
+        .write_next(Operation::JoinConsumerGroup, &join)
         .unwrap();
     freeze(&site, &[]);
     assert_says(&succeeds(&mut site.backup(&backup)), FINAL);

@@ -7,7 +7,9 @@ use std::process::{Command, Stdio};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::site::{STREAM, Site, TOPICS, assert_says, files, flip, program, succeeds};
+use super::site::{
+    STREAM, Site, TOPICS, assert_says, files, flip, program, succeeds, through_shell,
+};
 use crate::support::background::Background;
 use crate::support::dev_cluster::text;
 use crate::support::server;
@@ -115,16 +117,8 @@ fn damage_is_a_result_and_an_error_prints_no_json() {
 
 /// Starts a command with `--json` as `nohup` would, and discards its standard error.
 fn start_ignoring_hangups(command: &Command) -> Background {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", "trap '' HUP && exec \"$0\" \"$@\" --json 2>/dev/null"]);
-    shell.arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => shell.env(name, value),
-            None => shell.env_remove(name),
-        };
-    }
-    Background::start(&mut shell)
+    let script = "trap '' HUP && exec \"$0\" \"$@\" --json 2>/dev/null";
+    Background::start(&mut through_shell(script, command))
 }
 
 fn objects(command: &Background) -> Vec<Value> {

@@ -5,15 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use biplane_wire::Operation;
+use biplane_wire::request::ConsumerGroupRequest;
+use biplane_wire::{Codec as _, Operation};
 use serde_json::{Value, json};
 
+use crate::support::bodies::named;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
 use crate::support::durability;
 use crate::support::files::files_below;
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::web::{self, WebAnswer, WebRequest};
+use crate::support::web::{WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
 
 pub(crate) const STREAM: &str = "shop";
@@ -122,21 +124,25 @@ impl Site {
     }
 
     fn ask(&mut self, node: usize, method: &str, target: &str, body: &Value) -> WebAnswer {
-        let body = body.to_string();
-        let request = WebRequest {
-            method,
-            target,
-            bearer: Some(&self.bearer),
-            content_type: Some("application/json"),
-            body: (method != "GET").then_some(body.as_bytes()),
-            ..WebRequest::default()
-        };
-        self.cluster.wait(target, |cluster| {
-            match web::send(cluster.ports(node).http.address, &request)? {
-                answer if answer.status == 503 => Err(answer.text()),
-                answer => Ok(answer),
+        let request = WebRequest::new(method, target, Some(&self.bearer));
+        self.cluster.ask_until_served(node, request, body)
+    }
+
+    /// Creates a consumer group of the first topic. Returns the target that lists the topic's
+    /// groups, and the body of a request to join.
+    pub(crate) fn create_group(&mut self) -> (String, Vec<u8>) {
+        let groups = format!("/streams/{STREAM}/topics/{}/consumer-groups", TOPICS[0]);
+        self.call("POST", &groups, json!({ "name": "g" }));
+        let [stream, topic, group] = [STREAM, TOPICS[0], "g"].map(named);
+        (
+            groups,
+            ConsumerGroupRequest {
+                stream,
+                topic,
+                group,
             }
-        })
+            .encode(),
+        )
     }
 
     /// A request of the root user that must succeed.
@@ -372,11 +378,10 @@ pub(crate) fn assert_says(told: &str, words: &str) {
     assert!(told.contains(words), "{words:?} is not in:\n{told}");
 }
 
-/// Runs a command and kills it in the write that takes a file beyond 256 KiB.
-#[track_caller]
-pub(crate) fn interrupt(command: &Command) {
+/// A shell with the command's environment, whose script gets the command as its arguments.
+pub(crate) fn through_shell(script: &str, command: &Command) -> Command {
     let mut shell = Command::new("sh");
-    shell.args(["-c", "ulimit -c 0 && ulimit -f 512 && exec \"$0\" \"$@\""]);
+    shell.args(["-c", script]);
     shell.arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
@@ -384,6 +389,16 @@ pub(crate) fn interrupt(command: &Command) {
             None => shell.env_remove(name),
         };
     }
+    shell
+}
+
+/// Runs a command and kills it in the write that takes a file beyond 256 KiB.
+#[track_caller]
+pub(crate) fn interrupt(command: &Command) {
+    let mut shell = through_shell(
+        "ulimit -c 0 && ulimit -f 512 && exec \"$0\" \"$@\"",
+        command,
+    );
     let output: Output = shell.output().expect("the command runs");
     assert_eq!(output.status.code(), None, "a signal: {}", text(&output));
 }

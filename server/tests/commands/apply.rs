@@ -24,7 +24,7 @@ produce = ["shop/orders"]
 monitor = true
 "#;
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

@@ -180,12 +180,9 @@ fn the_primary_refuses_a_change_of_another_incarnation() {
         ] {
             let target = format!("{subject}{rest}created_at={named}");
             let request = WebRequest {
-                method,
-                target: &target,
-                bearer: Some(&token),
                 content_type: Some("application/json"),
                 body: (!body.is_null()).then_some(text.as_bytes()),
-                ..WebRequest::default()
+                ..WebRequest::new(method, &target, Some(&token))
             };
             let answer = site.cluster.wait("an answer", |cluster| {
                 let answer = web::send(cluster.ports(backup).http.address, &request)?;

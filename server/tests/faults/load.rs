@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
 use super::client::Client;
 use super::record::{Record, TopicPartition};
 use super::site::Site;
 use crate::support::Random;
+use crate::support::background::Loops;
 use crate::support::raw_client::RawError;
 
 /// A new consumer takes over after so many stores on average. Otherwise the next store would hide
@@ -27,24 +28,22 @@ const READER_PAUSE: Duration = Duration::from_millis(250);
 
 /// The clients. They stop with the value.
 pub(crate) struct Load {
-    is_over: Arc<AtomicBool>,
     is_hurried: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    threads: Loops,
 }
 
 impl Load {
     pub(crate) fn start(site: &Site, seed: u64) -> Self {
         let mut load = Self {
-            is_over: Arc::default(),
             is_hurried: Arc::default(),
-            threads: Vec::new(),
+            threads: Loops::default(),
         };
         let (mut seeds, places) = (Random::new(seed), site.record.places());
         let client = || Client::new(&site.cluster, &site.record, ANSWER_LIMIT);
         for place in places.iter().copied() {
             let (mut client, mut random) = (client(), Random::new(seeds.next()));
             let (record, is_hurried) = (Arc::clone(&site.record), Arc::clone(&load.is_hurried));
-            load.repeat(move || {
+            load.threads.repeat(move || {
                 let is_hurried = is_hurried.load(Ordering::Relaxed);
                 match write(&mut client, (place, &record), &mut random, is_hurried) {
                     Ok(()) if is_hurried => Duration::ZERO,
@@ -56,7 +55,7 @@ impl Load {
         for node in site.cluster.all() {
             let (mut client, mut random) = (client(), Random::new(seeds.next()));
             let (places, record) = (places.clone(), Arc::clone(&site.record));
-            load.repeat(move || {
+            load.threads.repeat(move || {
                 let _ = places.iter().try_for_each(|place| {
                     // Beyond the known end, a node could show what is not committed.
                     let end = record.end(*place);
@@ -80,25 +79,6 @@ impl Load {
         thread::sleep(Duration::from_millis(PAUSE_MAX));
         event();
         self.is_hurried.store(false, Ordering::Relaxed);
-    }
-
-    /// `step` returns the pause after it.
-    fn repeat(&mut self, mut step: impl FnMut() -> Duration + Send + 'static) {
-        let is_over = Arc::clone(&self.is_over);
-        self.threads.push(thread::spawn(move || {
-            while !is_over.load(Ordering::Relaxed) {
-                thread::sleep(step());
-            }
-        }));
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            assert!(thread.join().is_ok() || thread::panicking(), "a client");
-        }
     }
 }
 

@@ -6,11 +6,12 @@
 //! count of finished resets is the *era*.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::support::Random;
 use crate::support::checker::{Checker, Duplicates, Jumps};
+use crate::support::lock;
 use crate::support::outages::Outages;
 use crate::support::polled::RawMessage;
 
@@ -109,10 +110,6 @@ pub(crate) struct Record {
     era: AtomicU64,
     numbers: AtomicU64,
     violations: Mutex<Vec<String>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Record {

@@ -137,12 +137,9 @@ fn run(nodes: usize) {
             Root => Some(root.as_str()),
         };
         let request = WebRequest {
-            method,
-            target,
-            bearer,
             content_type: body.map(|_| "application/json"),
             body: body.map(str::as_bytes),
-            ..WebRequest::default()
+            ..WebRequest::new(method, target, bearer)
         };
         let node = index % nodes;
         let ask = || {

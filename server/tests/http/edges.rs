@@ -125,10 +125,8 @@ fn tokens_are_issued_renewed_and_exchanged() {
     assert_eq!(exchanged.json()["user_id"], 0);
     // A scheme of another spelling is no token at all.
     let request = WebRequest {
-        method: "GET",
-        target: "/stats",
         more: &format!("authorization: bearer {root}\r\n"),
-        ..WebRequest::default()
+        ..WebRequest::new("GET", "/stats", None)
     };
     let answer = send(cluster.address(0), &request).unwrap();
     assert_eq!((answer.status, answer.error_id()), (401, Some(77)));
@@ -181,10 +179,8 @@ fn limits_are_kept_and_said() {
 fn a_page_of_an_allowed_origin_is_told_what_it_may() {
     let cluster = WebCluster::start(1, "[http.cors]\nallowed_origins = ['*']");
     let request = WebRequest {
-        method: "OPTIONS",
-        target: "/streams",
         more: "origin: http://page\r\naccess-control-request-method: POST\r\n",
-        ..WebRequest::default()
+        ..WebRequest::new("OPTIONS", "/streams", None)
     };
     let answer = send(cluster.address(0), &request).unwrap();
     assert_eq!(answer.status, 200);
@@ -232,12 +228,8 @@ fn a_follower_hands_on_what_is_not_its_own() {
     assert_eq!(made.status, 200, "{}", made.text());
     assert!(made.header("iggy-view").is_some());
     let request = WebRequest {
-        method: "POST",
-        target: "/streams",
-        bearer: Some(&root),
-        content_type: Some("application/json"),
-        body: Some(br#"{"name":"y"}"#),
         more: "iggy-forwarded: 1\r\n",
+        ..WebRequest::new("POST", "/streams", Some(&root)).with_json(br#"{"name":"y"}"#)
     };
     let answer = send(cluster.address(follower), &request).unwrap();
     assert_eq!(

@@ -9,10 +9,8 @@ use crate::support::web::{WebRequest, send};
 /// Whether a page of `origin` may use HTTP, and WebSocket.
 fn admits(node: &Deployment, origin: &str) -> [bool; 2] {
     let request = WebRequest {
-        method: "GET",
-        target: "/ping",
         more: &format!("origin: {origin}\r\n"),
-        ..WebRequest::default()
+        ..WebRequest::new("GET", "/ping", None)
     };
     let answer = send(node.ports(0).http.address, &request).unwrap();
 

@@ -5,12 +5,8 @@ use crate::support::web::{WebRequest, send};
 
 fn post<'a>(target: &'a str, token: &'a str, more: &'a str, body: &'a [u8]) -> WebRequest<'a> {
     WebRequest {
-        method: "POST",
-        target,
-        bearer: Some(token),
-        content_type: Some("application/json"),
-        body: Some(body),
         more,
+        ..WebRequest::new("POST", target, Some(token)).with_json(body)
     }
 }
 

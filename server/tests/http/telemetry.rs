@@ -46,12 +46,8 @@ fn a_cluster_exports_its_logs_and_traces() {
         hex::encode(TRACE_ID)
     );
     let request = WebRequest {
-        method: "POST",
-        target: "/streams",
-        bearer: Some(&root),
-        content_type: Some("application/json"),
-        body: Some(br#"{"name":"orders"}"#),
         more: &parent,
+        ..WebRequest::new("POST", "/streams", Some(&root)).with_json(br#"{"name":"orders"}"#)
     };
     assert_eq!(
         cluster.send((primary + 1) % 3, &request).unwrap().status,

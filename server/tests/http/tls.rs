@@ -77,11 +77,8 @@ fn a_page_of_another_origin_is_answered_over_tls() {
     );
     let ask = |method, bearer| {
         let request = WebRequest {
-            method,
-            target: "/status",
-            bearer,
             more: &more,
-            ..WebRequest::default()
+            ..WebRequest::new(method, "/status", bearer)
         };
         cluster.send(0, &request).expect("an answer")
     };

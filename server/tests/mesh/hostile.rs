@@ -15,6 +15,7 @@ use biplane_wire::{Command, HandshakeHeader, Header as _, ReplicaId};
 use tokio::time::sleep;
 
 use super::nodes::{SECRET, auth, serving};
+use crate::support::background::Loops;
 use crate::support::producers::Producers;
 use crate::support::{Random, seed};
 
@@ -120,56 +121,41 @@ impl Stranger {
 
 /// A running attack, until dropped.
 struct Attack {
-    stop: Arc<AtomicBool>,
     opened: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<()>>,
+    _threads: Loops,
 }
 
 impl Attack {
     fn start(addresses: &[SocketAddr], seed: u64) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
+        let mut threads = Loops::default();
         let opened = Arc::new(AtomicU64::new(0));
-        let threads = (0..THREADS)
-            .map(|thread| {
-                let mut strangers: Vec<Stranger> = (0..CONNECTIONS / THREADS)
-                    .map(|index| Stranger {
-                        kind: KINDS[index % KINDS.len()],
-                        address: addresses[index % addresses.len()],
-                        socket: None,
-                        next: Instant::now(),
-                        sent: 0,
-                    })
-                    .collect();
-                let (stop, opened) = (Arc::clone(&stop), Arc::clone(&opened));
-                let mut random = Random::new(seed ^ thread as u64);
-                thread::spawn(move || {
-                    while !stop.load(Ordering::Relaxed) {
-                        for stranger in &mut strangers {
-                            stranger.turn(&mut random, &opened);
-                        }
-                        thread::sleep(TURN / 2);
-                    }
+        for thread in 0..THREADS {
+            let mut strangers: Vec<Stranger> = (0..CONNECTIONS / THREADS)
+                .map(|index| Stranger {
+                    kind: KINDS[index % KINDS.len()],
+                    address: addresses[index % addresses.len()],
+                    socket: None,
+                    next: Instant::now(),
+                    sent: 0,
                 })
-            })
-            .collect();
+                .collect();
+            let opened = Arc::clone(&opened);
+            let mut random = Random::new(seed ^ thread as u64);
+            threads.repeat(move || {
+                for stranger in &mut strangers {
+                    stranger.turn(&mut random, &opened);
+                }
+                TURN / 2
+            });
+        }
         Self {
-            stop,
             opened,
-            threads,
+            _threads: threads,
         }
     }
 
     fn opened(&self) -> u64 {
         self.opened.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Attack {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            let _ = thread.join();
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::support::Credential;
 use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::durability;
 use crate::support::ledger::Ledger;
+use crate::support::lock;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
@@ -99,10 +100,6 @@ pub(crate) fn create_topics(
         });
     }
     RUNTIME.block_on(application.close());
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A partition, with the ledger of its topic.

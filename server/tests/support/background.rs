@@ -1,7 +1,10 @@
-//! A command that runs beside a test, and what it has printed so far.
+//! What runs beside a test: threads, and commands with what they have printed so far.
 
 use std::fs;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -98,11 +101,39 @@ impl Drop for Background {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-        if std::thread::panicking() {
+        if thread::panicking() {
             let told = self.told();
             let lines: Vec<&str> = told.lines().collect();
             let last = &lines[lines.len().saturating_sub(20)..];
             println!("--- a command in the background\n{}", last.join("\n"));
+        }
+    }
+}
+
+/// Threads that each repeat a step. They stop with the value.
+#[derive(Default)]
+pub(crate) struct Loops {
+    is_over: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Loops {
+    /// `step` returns the pause after it.
+    pub(crate) fn repeat(&mut self, mut step: impl FnMut() -> Duration + Send + 'static) {
+        let is_over = Arc::clone(&self.is_over);
+        self.threads.push(thread::spawn(move || {
+            while !is_over.load(Ordering::Relaxed) {
+                thread::sleep(step());
+            }
+        }));
+    }
+}
+
+impl Drop for Loops {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            assert!(thread.join().is_ok() || thread::panicking(), "a client");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The root user, a test's folder, and waiting with a deadline.
 
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -103,4 +104,9 @@ pub(crate) fn ensure(holds: bool, seen: impl ToString) -> Result<(), String> {
 pub(crate) fn unwrapped(status: &str) -> String {
     let parts = status.split("\n ").map(|part| part.trim_start_matches(' '));
     Vec::from_iter(parts).join(" ")
+}
+
+/// Locks a mutex even if a thread has panicked with it.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,12 @@
 //! What the producers of one topic share: the plan and the numbers of their messages, their failed
 //! attempts, and the checker that gets their acknowledgements.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use iggy::prelude::SendMessagesResponse;
 
 use super::checker::{Checker, Duplicates, Jumps, Required};
+use super::lock;
 use super::messages::Plan;
 use super::outages::Outages;
 
@@ -26,10 +27,6 @@ struct Attempts {
     next_number: u64,
     failures: u32,
     last_failure: String,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Ledger {

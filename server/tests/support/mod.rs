@@ -40,7 +40,7 @@ pub(crate) mod web_cluster;
 pub(crate) mod web_tls;
 
 pub(crate) use basics::{
-    Credential, PASSWORD, TestFolder, USER, ensure, show_logs, unwrapped, wait_until,
+    Credential, PASSWORD, TestFolder, USER, ensure, lock, show_logs, unwrapped, wait_until,
 };
 pub(crate) use random::Random;
 

@@ -1,7 +1,5 @@
 //! A model of both sides for the tests: a node that pulls, a node that serves, golden bytes.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
-
 mod dump;
 
 use std::sync::Arc;

@@ -159,6 +159,24 @@ fn h29_missing_bodies_are_reported_without_traffic() {
     }
 }
 
+/// Serves each need from `log`, which begins with op `first`, in chunks of 16.
+#[track_caller]
+fn assert_repairs_to_400(backup: &mut Solo, log: &[Message], first: u64) {
+    let mut asked = Vec::new();
+    for _ in 0..1_000 {
+        let Some(need) = backup.replica.repair_need() else {
+            break;
+        };
+        asked.push(need.from.0);
+        let from = usize::try_from(need.from.0 - first).expect("small");
+        for prepare in log.iter().skip(from).take(16) {
+            backup.ingest(prepare);
+        }
+    }
+    let last = asked.last();
+    assert_eq!(backup.replica.commit_min(), Op(400), "asked for {last:?}");
+}
+
 /// A replica that was away has a left-over entry just above its applied op, and more ops to fetch
 /// than fit its repair window. Once the window is full, it must request the left-over op, and not
 /// the ops far above it for ever. Found by the simulator.
@@ -172,19 +190,7 @@ fn a_leftover_is_settled_when_there_is_no_room_above_it() {
     let mut backup = Solo::restarted(2, 0, 0, &kept);
     let named = [log.last(), log.get(396)];
     backup.feed(frames::start_view(1, (400, 400), 1, &named));
-    let mut asked = Vec::new();
-    for _ in 0..1_000 {
-        let Some(need) = backup.replica.repair_need() else {
-            break;
-        };
-        asked.push(need.from.0);
-        let from = usize::try_from(need.from.0 - 3).expect("small");
-        for prepare in log.iter().skip(from).take(16) {
-            backup.ingest(prepare);
-        }
-    }
-    let last = asked.last();
-    assert_eq!(backup.replica.commit_min(), Op(400), "asked for {last:?}");
+    assert_repairs_to_400(&mut backup, &log, 3);
 }
 
 /// The entries that a crash has left on disk may reach beyond the repair window, and so may the
@@ -201,19 +207,7 @@ fn leftovers_that_fill_all_room_are_settled_from_below() {
         .collect();
     let mut backup = Solo::restarted(2, 0, 0, &kept);
     backup.feed(frames::start_view(1, (400, 400), 1, &[log.last()]));
-    let mut asked = Vec::new();
-    for _ in 0..1_000 {
-        let Some(need) = backup.replica.repair_need() else {
-            break;
-        };
-        asked.push(need.from.0);
-        let from = usize::try_from(need.from.0 - 1).expect("small");
-        for prepare in log.iter().skip(from).take(16) {
-            backup.ingest(prepare);
-        }
-    }
-    let last = asked.last();
-    assert_eq!(backup.replica.commit_min(), Op(400), "asked for {last:?}");
+    assert_repairs_to_400(&mut backup, &log, 1);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! what [`biplane_vsr::Replica::repair_need`] asks for. Whatever two nodes apply for the same op
 //! must be the same prepare; that is checked at every apply, and the invariants of every
 //! replica after every call.
-#![allow(dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 pub mod frames;
 pub mod node;

@@ -258,10 +258,6 @@ impl Node {
         self.replica = Some(Replica::open(self.config.clone(), boot).expect("a valid boot"));
     }
 
-    pub fn up(&self) -> &Replica {
-        self.replica.as_ref().expect("the node is up")
-    }
-
     /// Whether an output was seen since the last look.
     pub fn noted(&self, is_it: impl Fn(&Output) -> bool) -> bool {
         self.notes.iter().any(is_it)

@@ -43,11 +43,8 @@ impl Ingest {
             let token = token.clone();
             Box::new(move |_| {
                 let request = WebRequest {
-                    method: "POST",
-                    target: &target,
-                    bearer: Some(&token),
                     body: Some(body.as_bytes()),
-                    ..WebRequest::default()
+                    ..WebRequest::new("POST", &target, Some(&token))
                 };
                 let answer = web::send(address, &request).expect("an answer");
                 assert_eq!(answer.status, 200, "{}", answer.text());

@@ -47,11 +47,7 @@ impl Minio {
         command.envs(["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"].map(|name| (name, KEY)));
         let unwanted = ["MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER"];
         let process = Background::start(command.envs(unwanted.map(|name| (name, "off"))));
-        let health = WebRequest {
-            method: "GET",
-            target: "/minio/health/cluster",
-            ..WebRequest::default()
-        };
+        let health = WebRequest::new("GET", "/minio/health/cluster", None);
         wait_until("MinIO", LIMIT, || {
             success(web::send(port.address, &health)?)
         });

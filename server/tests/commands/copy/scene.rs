@@ -9,6 +9,7 @@ use biplane_wire::response::PolledMessages;
 use biplane_wire::{BatchBuilder, ClientCode, Codec as _, Operation, TlvBuilder, TlvField, Verify};
 use serde_json::{Value, json};
 
+use crate::commands::apply::items;
 use crate::commands::site::Site;
 use crate::support::bodies::batch_body;
 use crate::support::deployment::{Deployment, LIMIT, Setup};
@@ -89,10 +90,6 @@ pub(super) fn get(site: &Site, target: &str) -> Value {
             .then(|| answer.json())
             .ok_or_else(|| answer.text())
     })
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 /// The record of `STREAM/TOPIC`.

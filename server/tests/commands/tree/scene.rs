@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::examples::{Life, is_server};
 use super::run::{Group, Run, Sink, nohup};
+use crate::commands::apply::items;
 use crate::commands::site::{Site, isolate, numbers, printed};
 use crate::settings::file_modes::readable_by_others;
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
@@ -39,10 +40,6 @@ pub(super) struct Scene {
     dev_ports: HeldPorts,
     /// [`Self::inventory`] before the next example.
     before: BTreeSet<String>,
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 impl Scene {

@@ -32,6 +32,25 @@ impl Deployment {
         web::send(self.ports(node).http.address, &request)
     }
 
+    /// Repeats a request while the node answers 503. All but a `GET` carry the body.
+    pub(crate) fn ask_until_served(
+        &mut self,
+        node: usize,
+        request: WebRequest<'_>,
+        body: &Value,
+    ) -> WebAnswer {
+        let body = body.to_string();
+        let mut request = request.with_json(&body);
+        request.body.take_if(|_| request.method == "GET");
+        let what = format!("{} {}", request.method, request.target);
+        self.wait(&what, |cluster| {
+            match web::send(cluster.ports(node).http.address, &request)? {
+                answer if answer.status == 503 => Err(answer.text()),
+                answer => Ok(answer),
+            }
+        })
+    }
+
     /// One login of the root user over HTTP.
     pub(crate) fn http_login(&self, node: usize) -> Result<WebAnswer, String> {
         let body = json!({ "username": USER, "password": PASSWORD });
