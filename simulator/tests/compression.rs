@@ -4,7 +4,7 @@
 use biplane_simulator::Profile;
 use biplane_simulator::coverage::Counters;
 
-use crate::sample::sample;
+use crate::sample::{extent, sample};
 use crate::sweep::Sweep;
 
 /// Few partitions with many segments, which are often wiped and damaged.
@@ -19,7 +19,9 @@ fn run(seeds: impl Iterator<Item = u64>, cases: &[(Profile, &[&str])]) {
         let settings = Vec::from_iter(LOAD.split(' ').chain(faults.iter().copied()));
         counters.merge(&sweep.run(seed, profile, &settings).counters);
     }
-    for what in ["disk requests to compress", "damaged: frames of segments"] {
+    let marks = ["disk requests to compress", "damaged: frames of segments"];
+    // A single run may damage no frame.
+    for what in &marks[..extent(1, 2)] {
         println!("{:>8} {what}", counters.get(what));
         if counters.get(what) == 0 {
             sweep.fail(format!("no {what}"));

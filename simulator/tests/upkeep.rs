@@ -74,13 +74,13 @@ fn with_full_disks(seeds: std::ops::RangeInclusive<u64>) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn strict_retention_and_conditional_writes_hold_with_full_disks() {
-    with_full_disks(1..=4);
+    with_full_disks(1..=3);
 }
 
 #[test]
 #[ignore = "a sweep: scripts/test-long sweeps"]
 fn strict_retention_and_conditional_writes_hold_in_many_more_runs() {
-    with_full_disks(5..=4 + 20 * seeds());
+    with_full_disks(4..=4 + 20 * seeds());
 }
 
 fn table(profiles: &[Profile]) {
