@@ -2,6 +2,7 @@
 
 mod agreement;
 mod answers;
+mod apache_iggy;
 mod backup;
 mod beliefs;
 mod boot_failures;

@@ -23,7 +23,7 @@ mod scenario;
 pub(crate) mod upgrade;
 mod upgrade_storage;
 mod variation;
-mod workload;
+pub(crate) mod workload;
 
 use variation::Varies;
 
