@@ -78,9 +78,15 @@ fn strict_retention_and_conditional_writes_hold_with_full_disks() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn they_also_hold_under_the_faults_of_upkeep() {
+    with_full_disks(4..=4);
+}
+
+#[test]
 #[ignore = "a sweep: scripts/test-long sweeps"]
 fn strict_retention_and_conditional_writes_hold_in_many_more_runs() {
-    with_full_disks(4..=4 + 20 * seeds());
+    with_full_disks(5..=5 + 20 * seeds());
 }
 
 fn table(profiles: &[Profile]) {

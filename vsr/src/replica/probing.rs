@@ -168,18 +168,18 @@ impl Replica {
             self.elect_if_all_probe(cx);
             return Ok(());
         }
-        if !self.is_normal() {
-            return Err(Ignored::Status);
-        }
         if from == self.primary() {
             if header.frame.view() != self.view() {
                 // The probe dates from another view of which the same replica was the primary.
                 return Err(Ignored::ViewOlder);
             }
-            // The primary itself is probing, so it no longer leads. There is no need to wait for
-            // the heartbeat timeout.
+            // The primary or primary-elect itself is probing, so it will not lead this view. There
+            // is no need to wait for a timeout.
             self.enter_view_change(self.view().next(), cx);
             return Ok(());
+        }
+        if !self.is_normal() {
+            return Err(Ignored::Status);
         }
         let primary = self.role.primary_mut().ok_or(Ignored::NotPrimary)?;
         let view = header.frame.view();

@@ -53,6 +53,17 @@ fn h30_stale_probe_of_the_primary_is_ignored() {
     assert_eq!(backup.replica.view(), View(4), "a fresh one does");
 }
 
+#[test]
+fn a_probe_of_the_primary_elect_ends_its_view_change() {
+    let mut backup = Solo::normal(2, 0);
+    backup.tick(40);
+    backup.feed(frames::request_start_view(0, 1, 5));
+    backup.feed(frames::request_start_view(1, 0, 5));
+    assert_eq!(backup.replica.view(), View(1));
+    backup.feed(frames::request_start_view(1, 1, 5));
+    assert_eq!(backup.replica.view(), View(2));
+}
+
 /// H31: a restarted primary that has not found the current view answers no probe.
 #[test]
 fn h31_ceded_primary_does_not_answer_probes() {
