@@ -337,6 +337,7 @@ pub use plane::topic_survey::{TopicSurvey, trim_size};
 pub use plane::watches::WatchReport;
 pub use recovery::file_state::Damage;
 pub use recovery::orphan_folders::FolderOwner;
+pub use restart::older_primary::REFILL_CONSUMER;
 pub use shared_commits::{CommitReplay, FolderReplay, SharedCommits};
 
 #[cfg(doctest)]

@@ -202,6 +202,14 @@ impl PartitionPlane {
         self.cx.wall_micros = wall_micros;
     }
 
+    /// Tells a group that [waits for its state](Self::is_state_withheld) that its Apache Iggy
+    /// primary has no messages. The host must have learned that from that primary, as its client.
+    pub fn confirm_empty(&mut self, group: GroupId, out: &mut Outputs) {
+        self.with_outputs(out, |plane| {
+            plane.call_group(group, crate::group::Group::on_primary_empty);
+        });
+    }
+
     /// Whether completions of `queue` belong to this plane.
     pub fn owns(&self, queue: QueueId) -> bool {
         Queues::owner(queue).is_some()

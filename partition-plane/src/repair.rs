@@ -10,6 +10,9 @@
 
 mod space;
 
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
     RepairLimits, RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState,
@@ -24,6 +27,7 @@ use biplane_wire::{
 
 use self::space::CatchUpSpace;
 use crate::format::batch;
+use crate::format::offset_request::OffsetRequest;
 use crate::log::partition::Partition;
 use crate::log::state::OffsetMismatch;
 use crate::node::context::{Context, while_busy};
@@ -303,24 +307,28 @@ pub(crate) fn serve(
     }
     let status = part.replica.status();
     let log = part.replica.log();
-    // A log that an older release began may start on top of existing messages, or after a purge
-    // that has no marker. Op 1 is then not served, so that a peer without any op uses state
-    // transfer.
-    let first_servable = Op(1 + u64::from(
-        part.state.stored_messages.has_messages_at_op_zero() || purge.applied() > 0,
-    ));
-    let retained_from = first_servable.max(log.first().unwrap_or(status.commit_min.next()));
+    let mut retained_from = log.first().unwrap_or(status.commit_min.next());
+    if request.from_op().max(retained_from) == Op(1) && !is_whole_history(part, purge) {
+        // A peer without any op then uses a state transfer.
+        retained_from = Op(2);
+    }
+    let has_batch = |ops: RangeInclusive<Op>| batches(log).any(|(op, _)| ops.contains(&op));
     let (frames_max, mut bytes_left) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
     } else if cx.peers.quick_to_transfer.contains(from) {
         // Such a peer starts a state transfer as soon as it hears that an op is evicted
         // (`RangeEvicted`), and would drop any prepares.
         (0, 0)
-    } else {
+    } else if has_batch(retained_from..=request.to_op()) {
         // Apache Iggy starts a state transfer only once it has all retained prepares, and never
         // requests the rest of a partial answer (spec chapter 04 section 2.11). The size of the log
         // in memory bounds this answer.
         (usize::MAX, usize::MAX)
+    } else {
+        // Only a batch shows Apache Iggy that it lacks messages. After other prepares it would skip
+        // the evicted ops, but an empty answer makes it start a state transfer.
+        retained_from = retained_from.max(request.to_op().min(status.op_head).next());
+        (0, 0)
     };
     let facts = ServeFacts {
         cluster: cx.identity.cluster,
@@ -346,6 +354,31 @@ pub(crate) fn serve(
         cx.send(&part.spec, from, message);
         true
     });
+}
+
+/// Whether the ops from 1 on lead from an empty partition to this one. Apache Iggy restarts its log
+/// on top of its messages and consumer offsets, and purges and removes segments without a marker.
+fn is_whole_history(part: &Partition, purge: &Purge) -> bool {
+    let log = part.replica.log();
+    let first_offset = batches(log).next().map(|(_, offset)| offset);
+    let began_empty = part.state.committed_next == 0 || first_offset == Some(0);
+    let written = BTreeSet::from_iter(log.iter().filter_map(|prepare| {
+        let operation = prepare.header::<PrepareHeader>().operation();
+        (operation == Operation::StoreConsumerOffset)
+            .then(|| Some(OffsetRequest::decode(operation, prepare.body()).ok()?.key))?
+    }));
+    purge.applied() == 0
+        && (began_empty || vsr::mutated!(OpOneServedOnBase))
+        && part.segments.iter().take(1).all(|first| first.start == 0)
+        && written.is_superset(&BTreeSet::from_iter(part.state.offsets.keys()))
+}
+
+/// Returns the op and the first offset of each batch in the log.
+fn batches(log: &vsr::Log) -> impl Iterator<Item = (Op, u64)> {
+    log.iter().filter_map(|prepare| {
+        let offset = batch::BatchHeader::of_prepare(prepare)?.base_offset;
+        Some((prepare.header::<PrepareHeader>().op(), offset))
+    })
 }
 
 /// Returns the replica's state in the form that the repair crate expects.

@@ -23,6 +23,7 @@ mod may_stop;
 mod names;
 mod progress;
 mod recover;
+mod refill;
 mod restore;
 mod serve;
 mod source;

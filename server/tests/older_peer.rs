@@ -3,6 +3,7 @@
 mod backup;
 mod node;
 mod queues;
+mod refills;
 
 use std::thread;
 use std::time::Duration;

@@ -272,6 +272,10 @@ pub enum Bug {
     JumpFollowsSwitch,
     /// Conversion: a start goes by the topic's options, and not by the partition's folder.
     OptionsDecideDurability,
+    /// A primary whose state has no position starts its log at op 0, as Apache Iggy does.
+    BaseAtOpZero,
+    /// Repair: op 1 is served although the log began on top of messages.
+    OpOneServedOnBase,
 }
 
 thread_local! {

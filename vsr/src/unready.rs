@@ -39,6 +39,9 @@ pub enum Unready {
     Unavailable,
     /// The node's disk hangs or fails, and lacks data that the replica has acknowledged.
     DiskStalled,
+    /// The replica is being refilled, and its Apache Iggy primary has committed nothing since it
+    /// started. Such a primary serves no state, whether or not it has messages.
+    StateWithheld,
 }
 
 impl Unready {
@@ -87,6 +90,10 @@ impl Unready {
             Self::DirectoryMissing => ("directory_missing", "the partition's directory is missing"),
             Self::Unavailable => ("unavailable", "the replica's files cannot be accessed"),
             Self::DiskStalled => ("disk_stalled", "the disk hangs or fails"),
+            Self::StateWithheld => (
+                "state_withheld",
+                "the primary runs Apache Iggy, and does not say whether it has messages",
+            ),
             Self::DiskFull => ("disk_full", "the disk is full"),
         }
     }

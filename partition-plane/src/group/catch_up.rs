@@ -142,6 +142,9 @@ impl Group {
         // An Apache Iggy peer never sends a query for positions.
         if vsr::PeerQuery::is_for_positions(request) {
             cx.peers.mark_current_release(from);
+            if self.older_primary.is_unsure(&self.part, cx) {
+                return;
+            }
         }
         if self.refuses_memory_log(from, request, cx) {
             return;
@@ -261,7 +264,8 @@ impl Group {
         let replica = &self.part.replica;
         // Outside status Normal, `replica.is_refilled()` holds only if all replicas are empty, so
         // no message can be missing.
-        let has_messages = !replica.is_normal() || !self.may_lack_messages();
-        replica.is_refilled() && has_messages || replica.is_caught_up_primary()
+        let is_complete = || !self.may_lack_messages() && !self.awaits_refill_command();
+        replica.is_refilled() && (!replica.is_normal() || is_complete())
+            || replica.is_caught_up_primary()
     }
 }

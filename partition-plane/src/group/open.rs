@@ -136,8 +136,8 @@ impl Group {
         // A partial replica, whose install was interrupted, votes but starts no view.
         replica.set_partial(recovered.is_install_unfinished && part.state.has_prepare_log());
         // An Apache Iggy primary may have had messages at op 0 (its base), which this replica may
-        // lack.
-        let may_lack_base = in_memory
+        // lack. Its prepare log keeps all messages, but can lose the ops of offsets that it serves.
+        let may_lack_base = (in_memory || registry_row.is_amnesic)
             && opening.start_kind == StartKind::MayHaveRun
             && replica.commit_min() == Op::ZERO;
         if cx.options.force_lead.includes(part.spec.group) {

@@ -86,6 +86,9 @@ impl Group {
 
     fn on_detached(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         let group = self.part.id();
+        if self.part.replica.is_amnesic() {
+            self.older_primary.on_base_lost();
+        }
         let state = &mut self.part.state;
         if let Some(reason) = reason {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
@@ -172,6 +175,12 @@ impl Group {
             QueryAction::UseLocalState => self.attach_at_op_zero(cx),
         }
         true
+    }
+
+    /// Records the host's word that an Apache Iggy primary has no messages.
+    pub(crate) fn on_primary_empty(&mut self, cx: &mut Context) {
+        self.older_primary.on_primary_empty();
+        self.settle(cx);
     }
 
     /// Treats the local state as the state at op 0, to follow a primary that is an Apache Iggy

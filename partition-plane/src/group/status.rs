@@ -107,6 +107,10 @@ impl Group {
         self.part.state.lacks_messages() || self.older_primary.may_lack_base_state()
     }
 
+    pub(crate) fn awaits_refill_command(&self) -> bool {
+        self.older_primary.awaits_command(&self.part)
+    }
+
     /// Whether the group may have consumer offsets that this replica lacks.
     pub(crate) fn may_lack_offsets(&self) -> bool {
         self.part.replica.unready().is_some()
@@ -129,6 +133,9 @@ impl Group {
     }
 
     fn unready_without_damage(&self) -> Option<Unready> {
+        if self.awaits_refill_command() {
+            return Some(Unready::StateWithheld);
+        }
         let reasons = [
             (
                 self.storage.log.no_space_error().is_some(),

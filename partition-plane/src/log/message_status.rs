@@ -6,13 +6,12 @@
 use crate::format::batch::BatchHeader;
 use crate::recovery::scan::BatchId;
 
-/// What elections and state transfers have shown about the stored messages. The three flags are
+/// What elections and state transfers have shown about the stored messages. The two flags are
 /// independent.
 #[derive(Debug, Default)]
 pub(crate) struct StoredMessageStatus {
     is_incomplete: bool,
     is_diverged: bool,
-    has_messages_at_op_zero: bool,
 }
 
 impl StoredMessageStatus {
@@ -36,12 +35,6 @@ impl StoredMessageStatus {
         self.is_diverged
     }
 
-    /// Whether the partition already had messages at op 0. That happens when the log comes from an
-    /// Apache Iggy peer as primary, which restarts its log at op 0 and keeps its messages.
-    pub(crate) fn has_messages_at_op_zero(&self) -> bool {
-        self.has_messages_at_op_zero
-    }
-
     /// Records that the replica is detached: its messages are no longer the result of the log that
     /// it follows.
     pub(crate) fn on_detached(&mut self, is_diverged: bool) {
@@ -52,11 +45,6 @@ impl StoredMessageStatus {
     /// op 0.
     pub(crate) fn on_attached_at_op_zero(&mut self) {
         self.is_diverged = false;
-        self.record_messages_at_op_zero();
-    }
-
-    pub(crate) fn record_messages_at_op_zero(&mut self) {
-        self.has_messages_at_op_zero = true;
     }
 
     /// Records that the messages are the group's, after an election or a complete state transfer.

@@ -146,6 +146,12 @@ impl PartitionPlane {
         self.running(group)?.repair().last_failure()
     }
 
+    /// Whether the reason [`biplane_vsr::Unready::StateWithheld`] holds for a group.
+    pub fn is_state_withheld(&self, group: GroupId) -> bool {
+        self.running(group)
+            .is_some_and(Group::awaits_refill_command)
+    }
+
     /// Whether every committed message and offset has reached its file, and the tail log has no
     /// work left. After [`Input::FlushAll`](crate::Input::FlushAll), the files must also be synced.
     pub fn is_flushed(&self) -> bool {

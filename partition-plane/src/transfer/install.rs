@@ -380,10 +380,6 @@ impl Install {
                 };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
-                // An Apache Iggy peer as primary restarts its log at op 0, and keeps its messages.
-                if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
-                    part.state.stored_messages.record_messages_at_op_zero();
-                }
                 part.stats = PartitionStats::of(&part.segments);
                 return Some(InstallEvent::Published(self.generation(part)));
             }

@@ -103,7 +103,7 @@ pub enum Input {
     FileLost(String),
 }
 
-/// An operator command of `biplane drain`, `biplane lead` or `biplane freeze`.
+/// An operator command of `biplane drain`, `biplane lead`, `biplane freeze` or `biplane refill`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Steering {
     /// The node hands over all groups that it leads, and leads none until it restarts.
@@ -116,6 +116,8 @@ pub enum Steering {
     Freeze,
     /// The metadata primary ends the freeze.
     Thaw,
+    /// This partition, which the node refills, has no messages at its Apache Iggy primary.
+    ConfirmEmpty(GroupId),
 }
 
 /// An event of a client connection.

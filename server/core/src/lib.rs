@@ -258,6 +258,10 @@ impl Core {
                 }
                 self.serve(out, |clients, step| clients.on_input(step, id, input));
             }
+            Input::Steer(Steering::ConfirmEmpty(group)) => {
+                self.work
+                    .push_back(Work::Shard(shard::Input::ConfirmEmpty(group)));
+            }
             Input::Steer(steering) => self.run_operator_command(steering, out),
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),

@@ -71,6 +71,8 @@ pub(super) enum Input {
     OpenExisting(Box<Log>),
     Update(Box<Log>),
     Close(GroupId),
+    /// The group's Apache Iggy primary has no messages.
+    ConfirmEmpty(GroupId),
     /// Replaces the topology: these are all groups that exist.
     Replace(Vec<Log>),
     /// Gives the plane this node's history id, by which it recognises its own folders.
@@ -325,6 +327,7 @@ impl Shard {
                 }
             }
             Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
+            Input::ConfirmEmpty(group) => self.plane.confirm_empty(group, &mut self.plane_out),
             Input::Replace(logs) => self.replace(logs),
             Input::History(history) => self.plane.set_history(history),
             Input::RemoveUnknownFolders(revision) => {

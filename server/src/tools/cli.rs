@@ -14,7 +14,7 @@ use super::status::usage;
 use super::words::exit_code;
 use super::{
     backup, bench, config_command, deadline, dev, evict, freeze, help, init, inspect, may_stop,
-    recover, restore, serve, status, steer, verify,
+    recover, refill, restore, serve, status, steer, verify,
 };
 use crate::driver::print;
 
@@ -118,6 +118,9 @@ enum Command {
     Drain(steer::DrainArgs),
     /// Make one node lead all groups
     Lead(steer::LeadArgs),
+    /// Let the node at --address refill the idle partitions that Apache Iggy leads. For each, it
+    /// stores and deletes an offset at the primary, which then serves its state
+    Refill(refill::RefillArgs),
     /// Show how many messages each consumer and consumer group has yet to read
     Lag {
         #[command(flatten)]
@@ -176,6 +179,7 @@ fn run(command: Command) -> ExitCode {
         Command::MayStop(args) => may_stop::run(&args),
         Command::Drain(args) => exit_code(steer::drain(args)),
         Command::Lead(args) => exit_code(steer::lead(args)),
+        Command::Refill(args) => exit_code(refill::run(&args)),
         Command::Lag {
             listing,
             partitions,

@@ -69,6 +69,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
             ("drain", "Make a node hand over all that it leads"),
             ("lead", "Make one node lead everything"),
             ("may-stop", "Check that the cluster can do without a node"),
+            ("refill", "Let a new node refill from Apache Iggy"),
             ("evict", "End the session of a consumer"),
             (
                 "release",

@@ -1,14 +1,15 @@
 //! The manual's three ways to move in from Apache Iggy, and the way back.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use iggy::prelude::{Durability, MaxTopicSize, TopicClient as _, TopicUpdateOptions};
+use iggy::prelude::{Durability, IggyExpiry, TopicClient as _, TopicUpdateOptions};
 
 use super::content::{self, Content, STREAM, Served, USER};
 use super::load::Load;
 use super::mixed::{ENCRYPTION, SHARDS};
 use super::site::Server::{Biplane, Iggy};
 use super::site::Site;
+use crate::backup::site::succeeds;
 use crate::operations::workload;
 use crate::support::background::Background;
 use crate::support::deployment::Setup;
@@ -21,7 +22,12 @@ const ALL: [usize; 3] = [0, 1, 2];
 /// The manual's steps to replace the nodes one at a time. `on_ready` runs after each node.
 fn move_node_by_node(site: &mut Site, mut on_ready: impl FnMut(&mut Site, usize)) {
     for node in site.all() {
-        site.replace(node, Biplane);
+        site.replace_with(node, Biplane, |site| {
+            if node == 0 {
+                site.raw(node);
+                println!("{}", succeeds(&mut site.command(node, "refill")));
+            }
+        });
         on_ready(site, node);
     }
 }
@@ -64,7 +70,7 @@ fn moves_after(history: fn(&mut Site), sections: &str) {
         site.call(async |client| client.purge_topic(&stream, &purged).await);
         let name = format!("{kind}-retention");
         let limit = TopicUpdateOptions {
-            max_topic_size: Some(MaxTopicSize::from(3 << 20)),
+            message_expiry: Some(IggyExpiry::ExpireDuration(Duration::from_secs(1).into())),
             ..TopicUpdateOptions::default()
         };
         let topic = named(&name);
@@ -80,7 +86,7 @@ fn moves_after(history: fn(&mut Site), sections: &str) {
             };
             let (purged, trimmed) = (first("purge")?, first("retention")?);
             let seen = format!("node {node}, {kind}: {purged:?}, {trimmed:?}");
-            ensure(purged.is_none() && trimmed > Some(0), seen)
+            ensure(purged.is_none() && trimmed == Some(6 * 60), seen)
         });
     }
     let wanted = content.agreed(&mut site);

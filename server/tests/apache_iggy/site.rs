@@ -90,6 +90,10 @@ impl Site {
     /// Starts these nodes, and waits until they serve.
     pub(super) fn launch_each(&mut self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.launch(*node));
+        self.wait_each(nodes);
+    }
+
+    fn wait_each(&mut self, nodes: &[usize]) {
         for &node in nodes {
             match self.servers[node] {
                 Server::Biplane => self.wait_ready(node),
@@ -115,12 +119,19 @@ impl Site {
 
     /// Stops `node`, waits until another leads, and starts `server` on an empty folder there.
     pub(super) fn replace(&mut self, node: usize, server: Server) {
+        self.replace_with(node, server, |_| ());
+    }
+
+    /// The same, with a step between the start and the wait until the node serves.
+    pub(super) fn replace_with(&mut self, node: usize, server: Server, step: impl Fn(&mut Self)) {
         println!("== node {node} becomes {server:?}");
         self.stop(&[node]);
         self.leader();
         self.wipe(node);
         self.servers[node] = server;
-        self.launch_each(&[node]);
+        self.launch(node);
+        step(self);
+        self.wait_each(&[node]);
     }
 
     /// The metadata primary that all running nodes name, which is one of them.

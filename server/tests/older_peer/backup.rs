@@ -1,12 +1,12 @@
 //! One group at a backup that keeps to what the specification says of Apache Iggy. It holds only
-//! headers, never leads, and stops once it asks for the state.
+//! headers, leads only an idle partition, and stops once it asks for the state.
 
 use std::collections::BTreeMap;
 
 use biplane_wire::{
-    ClusterId, Command, DoViewChangeHeader, GroupId, Message, Op, PrepareHeader, PrepareOkHeader,
-    ReplicaFrame, ReplicaId, RequestPreparesHeader, StartViewChangeHeader, StartViewHeader,
-    StateTransferTargetHeader, SuffixBuilder, View,
+    ClusterId, Command, CommitHeader, DoViewChangeHeader, GroupId, Message, Op, Operation,
+    PrepareHeader, PrepareOkHeader, ReplicaFrame, ReplicaId, RequestPreparesHeader,
+    StartViewChangeHeader, StartViewHeader, StateTransferTargetHeader, SuffixBuilder, View,
 };
 
 #[derive(Clone, Copy)]
@@ -21,6 +21,8 @@ pub(super) enum Status {
     Normal,
     ViewChange,
     WantsState,
+    /// It leads, and has committed nothing since a restart.
+    IdlePrimary,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +43,7 @@ pub(super) struct Backup {
     pub(super) commit_min: u64,
     commit_max: u64,
     repair: Option<Repair>,
+    heartbeats: u64,
     /// The senders of prepares that came before the `StartView` of their view.
     pub(super) early: Vec<ReplicaId>,
     pub(super) out: Vec<(ReplicaId, Message)>,
@@ -70,6 +73,7 @@ impl Backup {
             commit_min: 0,
             commit_max: 0,
             repair: None,
+            heartbeats: 0,
             early: Vec::new(),
             out: Vec::new(),
         }
@@ -78,7 +82,8 @@ impl Backup {
     pub(super) fn on_frame(&mut self, from: ReplicaId, frame: &ReplicaFrame) {
         let view = frame.message().generic().frame.view();
         // In place of a probe.
-        if self.head == 0 && matches!(frame, ReplicaFrame::Commit(_)) {
+        let is_new = self.head == 0 && self.status != Status::IdlePrimary;
+        if is_new && matches!(frame, ReplicaFrame::Commit(_)) {
             self.view = view;
             self.log_view = view;
         }
@@ -87,7 +92,12 @@ impl Backup {
             ReplicaFrame::RequestStateTransfer(request) => {
                 self.refuse(from, request.header().nonce())
             }
-            _ if self.status == Status::WantsState => {}
+            ReplicaFrame::RequestStartView(probe) if self.status == Status::IdlePrimary => {
+                let mut start = stamped!(self, StartViewHeader::new(Command::StartView));
+                start.set_incarnation(probe.header().incarnation());
+                self.out.push((from, Message::sealed(start, &[])));
+            }
+            _ if matches!(self.status, Status::WantsState | Status::IdlePrimary) => {}
             ReplicaFrame::Prepare(prepare) if is_current => self.on_prepare(prepare.header()),
             ReplicaFrame::Prepare(_) if view > self.log_view => self.early.push(from),
             ReplicaFrame::Commit(commit) if is_current => self.commit(commit.header().commit()),
@@ -106,6 +116,29 @@ impl Backup {
             ReplicaFrame::RepairDone(_) => self.on_repair_done(),
             _ => {}
         }
+    }
+
+    /// Becomes the primary of a later view with an empty log, as after a restart of all nodes.
+    pub(super) fn lead_idly(&mut self) {
+        let count = u32::from(self.seat.replica_count);
+        self.view = View((self.view.0 / count + 2) * count - 1);
+        self.status = Status::IdlePrimary;
+        let start = stamped!(self, StartViewHeader::new(Command::StartView));
+        self.broadcast(&Message::sealed(start, &[]));
+    }
+
+    pub(super) fn send_heartbeat(&mut self) {
+        if self.status == Status::IdlePrimary {
+            self.heartbeats += 1;
+            let mut header = stamped!(self, CommitHeader::new(Command::Commit));
+            header.set_timestamp_monotonic(self.heartbeats);
+            self.broadcast(&Message::sealed(header, &[]));
+        }
+    }
+
+    fn broadcast(&mut self, message: &Message) {
+        let peers = (0..self.seat.replica.0).map(ReplicaId);
+        self.out.extend(peers.map(|peer| (peer, message.clone())));
     }
 
     /// Every request begins above the applied op, whatever has come since the last one.
@@ -194,7 +227,7 @@ impl Backup {
         }
     }
 
-    /// Chapter 04 section 2.11, for segments that do not connect.
+    /// Chapter 04 section 2.11, for segments that do not connect. Only a batch shows that.
     fn on_repair_done(&mut self) {
         self.commit(Op::ZERO);
         if let Some(Repair {
@@ -203,7 +236,12 @@ impl Backup {
         }) = self.repair
             && (from..=to).all(|op| self.journal.contains_key(&op))
         {
-            self.status = Status::WantsState;
+            let is_batch = |op| self.journal[&op].operation() == Operation::SendMessages;
+            if from > to || (from..=to).any(is_batch) {
+                self.status = Status::WantsState;
+            } else {
+                self.commit_min = to;
+            }
         }
     }
 

@@ -73,6 +73,7 @@ impl State {
         if self.repaired_at.is_none_or(|at| at.elapsed() >= RETRY) {
             self.repaired_at = Some(Instant::now());
             self.groups.values_mut().for_each(Backup::ask_for_gap);
+            self.groups.values_mut().for_each(Backup::send_heartbeat);
             self.flush();
         }
     }

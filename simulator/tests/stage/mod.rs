@@ -3,6 +3,7 @@
 
 mod agreement;
 mod balance;
+mod bases;
 mod beliefs;
 mod conversions;
 mod creation;

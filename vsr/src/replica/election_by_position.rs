@@ -374,7 +374,8 @@ impl Replica {
         if let Some(applied) = detached {
             self.commit.install(applied);
         }
-        if self.hash_chain_end() == Op::ZERO && (detached.is_some() || cx.plane.extent() > 0) {
+        let has_state = detached.is_some() || cx.plane.extent() > 0;
+        if self.hash_chain_end() == Op::ZERO && has_state && !mutated!(BaseAtOpZero) {
             self.assign_position(highest.next().max(ASSIGNED_OP_MIN), cx);
             outcome.has_new_base = true;
         }

@@ -60,7 +60,7 @@ fn obstacle(
         Steering::Drain if replica.config().replica_count == 1 => {
             Some("a single node has no peer to lead in its place")
         }
-        Steering::Drain | Steering::Undrain => None,
+        Steering::Drain | Steering::Undrain | Steering::ConfirmEmpty(_) => None,
         // Only the metadata primary runs the remaining commands.
         _ if !replica.leads() || metadata.is_cut_off() => Some(NO_PRIMARY),
         Steering::Freeze | Steering::Thaw if !peers.hears_majority(replica.config()) => {
@@ -141,6 +141,7 @@ pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, command: Steer
         Steering::Drain => agreement.is_drained(),
         Steering::Undrain => !agreement.is_drained(),
         Steering::Lead(node) => node == own,
+        Steering::ConfirmEmpty(_) => false,
     }
 }
 

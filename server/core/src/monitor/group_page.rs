@@ -23,6 +23,8 @@ pub struct GroupQuery {
     pub primary: Option<u8>,
     /// Selects only the groups that are not open or not healthy on this node.
     pub troubled: bool,
+    /// Selects only the groups that wait for `biplane refill`.
+    pub state_withheld: bool,
     /// The number of matching groups to skip.
     pub from: usize,
     /// The number of groups to return.
@@ -103,7 +105,7 @@ impl GroupQuery {
 
     /// Whether the query depends on a group's state.
     fn needs_state(&self) -> bool {
-        self.primary.is_some() || self.troubled
+        self.primary.is_some() || self.troubled || self.state_withheld
     }
 }
 
@@ -151,7 +153,10 @@ impl Planes<'_> {
             let found =
                 group.and_then(|group| Some((group, self.partitions.of(group).replica(group)?)));
             let status = found.map(|(_, replica)| replica.status());
-            if !query.matches_status(status.as_ref()) {
+            let is_withheld = |group| self.partitions.of(group).is_state_withheld(group);
+            if !query.matches_status(status.as_ref())
+                || query.state_withheld && !group.is_some_and(is_withheld)
+            {
                 continue;
             }
             page.matched += 1;

@@ -107,7 +107,7 @@ impl Reason {
             code: why.code(),
             count,
             message: why.to_string(),
-            needs_operator: why.needs_operator(),
+            needs_operator: why.needs_operator() || why == Unready::StateWithheld,
             advice: advice(why, count, &groups),
             groups,
         }
@@ -138,6 +138,9 @@ fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
              back (streams/STREAM/topics/TOPIC/partitions/PARTITION; is its disk mounted?), or \
              accept the loss of its messages with {command}; then start the node"
         )),
+        Unready::StateWithheld => {
+            Some("run `biplane refill` with the --address of this node".to_owned())
+        }
         Unready::Unavailable => Some(
             "let the node's user read and write that path (chown, chmod, a writable mount); \
              nothing was moved, and the node tries again every 2 s"

@@ -112,6 +112,7 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
+            | Input::ConfirmEmpty(group)
             | Input::CancelWrites(group, _)
             | Input::Plane(plane::Input::ForgetOffset { group, .. })
             | Input::Watch(_, group, _)

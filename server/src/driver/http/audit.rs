@@ -17,7 +17,7 @@ pub(super) fn right_for(endpoint: Endpoint) -> Option<&'static str> {
         E::Status | E::StatusGroups | E::StatusMembers | E::StatusTopics | E::StatusConsumers => {
             "read_servers"
         }
-        E::EvictClient | E::Drain | E::Undrain | E::Lead => "manage_servers",
+        E::EvictClient | E::Drain | E::Undrain | E::Lead | E::ConfirmEmpty => "manage_servers",
         E::Freeze
         | E::Thaw
         | E::BackupMetadata

@@ -89,6 +89,7 @@ impl Web {
             E::EvictClient => self.evict_client(call, caller).await,
             E::Drain => self.steer(call, caller, Steering::Drain).await,
             E::Undrain => self.steer(call, caller, Steering::Undrain).await,
+            E::ConfirmEmpty => self.confirm_empty(call, caller).await,
             E::Lead => self.lead(call, caller).await,
             E::Freeze => self.freeze(call, caller, Steering::Freeze).await,
             E::Thaw => self.freeze(call, caller, Steering::Thaw).await,

@@ -315,6 +315,9 @@ fn audit_event_of(steering: Steering) -> AuditEvent {
         Steering::Lead(node) => {
             AuditEvent::new("lead", "").with_detail(format!("replica={}", node.0))
         }
+        Steering::ConfirmEmpty(group) => {
+            AuditEvent::new("confirm_empty", "").with_detail(format!("partition={group}"))
+        }
         other => AuditEvent::new(&format!("{other:?}"), ""),
     }
 }

@@ -156,6 +156,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ends("config check {config}"),
     ends("config example"),
     ends("config path --config {config}"),
+    ends("refill {three}"),
     ends("drain {three}"),
     ends("drain {three} --undo"),
     ends("lead node-0 {three}"),

@@ -5,7 +5,7 @@ use biplane_wire::request::{
     ClientRequest, GetClient, GetSnapshot, OptionScope, SnapshotCompression, SnapshotType,
 };
 use biplane_wire::response::{ClientDetails, ClientRecord, ClusterMetadata, Stats};
-use biplane_wire::{ErrorCode, ReplicaId};
+use biplane_wire::{ErrorCode, GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use super::{Served, decode, decode_present};
@@ -94,6 +94,7 @@ impl Web {
             name: head.query_value("name").unwrap_or_default().into_owned(),
             primary: head.query_parsed("primary")?,
             troubled: head.query_parsed("troubled")?.unwrap_or(false),
+            state_withheld: head.query_parsed("state_withheld")?.unwrap_or(false),
             from: head.query_parsed("from")?.unwrap_or(0),
             count: head.query_parsed("count")?.unwrap_or(GROUPS_PAGE_DEFAULT),
         };
@@ -170,6 +171,14 @@ impl Web {
     pub(super) async fn lead(&self, call: &Call, caller: &Caller) -> Served {
         let node = ReplicaId(u8::try_from(call.number(0)?).unwrap_or(u8::MAX));
         self.steer(call, caller, Steering::Lead(node)).await
+    }
+
+    /// The parameters are the ids of a stream, a topic and a partition.
+    pub(super) async fn confirm_empty(&self, call: &Call, caller: &Caller) -> Served {
+        let group = GroupId::partition(call.number(0)?, call.number(1)?, call.number(2)?);
+        let group = group.ok_or_else(|| Answer::text(400, "Invalid URL: an id is too large"))?;
+        self.steer(call, caller, Steering::ConfirmEmpty(group))
+            .await
     }
 
     pub(super) async fn metrics(&self, caller: &Caller) -> Served {
