@@ -14,11 +14,11 @@ use serde_json::json;
 
 use self::backup::Status;
 use self::node::{OlderPeer, State};
-use crate::backup::site::{STREAM, Site, assert_says, ends_with, succeeds};
+use crate::backup::site::{STREAM, Site, TOPICS, assert_says, ends_with, succeeds};
 use crate::support::deployment::{LIMIT, SECRET};
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::shim::Shim;
-use crate::support::wait_until;
+use crate::support::{ensure, wait_until};
 
 const PLACE: (&str, u32) = ("t", 0);
 
@@ -102,6 +102,42 @@ fn a_node_says_what_to_do_about_a_peer_of_0_7_0_and_does_not_replicate_with_it()
     client.next_request();
     let batch = send_body(STREAM, PLACE.0, PLACE.1, 9, b"x");
     client.write(Operation::SendMessages, &batch).unwrap_err();
+}
+
+/// Apache Iggy may lead next, and never logs out the members of another node.
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_node_that_stops_logs_out_its_members_and_no_others() {
+    // A backup stops, and then a primary.
+    for (stopped, other) in [(1, 0), (0, 1)] {
+        let mut site = Site::new(3);
+        // No primary must find the members gone by itself.
+        site.cluster.set_all("IGGY_HEARTBEAT_INTERVAL", "10m");
+        let _peer = replace_last(&mut site, State::default());
+        site.create_topic(TOPICS[0]);
+        let (_, join) = site.create_group();
+        let mut member_at = |node| {
+            let mut member = site.cluster.raw(0);
+            let joined = member.write_next(Operation::JoinConsumerGroup, &join);
+            joined.unwrap();
+            match node {
+                0 => member,
+                _ => RawClient::resume(site.cluster.address(node), member.request_id()).unwrap(),
+            }
+        };
+        // They are more than the primary's pipeline holds.
+        let _leaving = Vec::from_iter((0..40).map(|_| member_at(stopped)));
+        let staying = member_at(other);
+        let count = |site: &mut Site| site.get(other, "/status/members").as_array().unwrap().len();
+        wait_until("all members", LIMIT, || {
+            ensure(count(&mut site) == 41, String::new())
+        });
+        site.cluster.stop(&[stopped]);
+        let left = site.get(other, "/status/members");
+        assert_eq!(count(&mut site), 1, "{left}");
+        let client = format!("{:#034x}", staying.request_id().0);
+        assert_eq!(left[0]["client"], client);
+    }
 }
 
 fn asks_for_the_state_after_missing(batches: usize, bytes: usize, budget: &str) {

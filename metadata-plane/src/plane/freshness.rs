@@ -110,7 +110,7 @@ impl MetadataPlane {
         }
         let cannot_confirm = self.is_recovering()
             || self.is_cut_off()
-            || !self.liveness.reaches_quorum(&self.replica)
+            || !self.reaches_quorum()
             || self.ticks - self.read_index_rounds.last_normal_tick > FRESHNESS_TICKS;
         cannot_confirm.then(|| self.doubt())
     }

@@ -54,6 +54,11 @@ impl MetadataPlane {
         self.is_silent || self.liveness.is_cut_off(&self.replica, self.ticks)
     }
 
+    /// Whether links are up to a quorum that includes the primary, if the view has one.
+    pub fn reaches_quorum(&self) -> bool {
+        self.liveness.reaches_quorum(&self.replica)
+    }
+
     /// Makes the closed link to `peer` count as lost at once, because reconnecting would not help.
     pub fn give_up_link(&mut self, peer: biplane_wire::ReplicaId) {
         self.liveness.mark_lost_now(peer, self.ticks);

@@ -141,7 +141,7 @@ pub use self::settings::ROOT_FILE;
 use self::settings::SharedSettings;
 use super::clients::FeatureGate;
 use super::cluster_identity::ClusterIdentity;
-use super::level::LevelReport;
+use super::level::{Level, LevelReport};
 use super::monitor::OperatorWarning;
 use super::network::{Moment, PeerLinkReport, RoundTrips};
 use super::used_keys::{KeyReport, OtherKeys, UsedKeys};
@@ -224,6 +224,12 @@ impl Agreement {
     #[inline]
     pub(super) fn feature_gate(&self, feature: Feature) -> FeatureGate {
         self.features.gate(feature)
+    }
+
+    /// Whether some node ran Apache Iggy when it was last seen, even if it is down now.
+    pub(super) fn has_apache_iggy(&self) -> bool {
+        let mut builds = self.features.record().builds();
+        builds.any(|(_, build)| build == Level(0))
     }
 
     /// Returns the feature level, and what keeps it from rising, for `biplane status`.

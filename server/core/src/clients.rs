@@ -87,7 +87,7 @@ mod workers;
 
 pub use self::credentials::{account_of, user_of};
 pub use self::members::MemberRow;
-pub(super) use self::members::members;
+pub(super) use self::members::{members, members_to_log_out};
 pub use self::request::HTTP_WAIT;
 pub(super) use admission::Admission;
 pub use codec::{is_bind, is_cancel};

@@ -105,7 +105,7 @@ pub use self::clients::{
     account_of, is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target,
     user_of, work_requests,
 };
-use self::clients::{Clients, Pending, Sessions, Step, Work};
+use self::clients::{Clients, Pending, Sessions, Step, Work, members_to_log_out};
 use self::disk::{Backlog, DiskFailures};
 pub use self::io::{
     Account, Bearer, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported,
@@ -358,11 +358,14 @@ impl Core {
     }
 
     fn advance_stop(&mut self, out: &mut Vec<Output>) {
+        let has_members = self.stop.is_stopping()
+            && self.serve(out, |_, step| !members_to_log_out(step).is_empty());
         // Waiting is safe: a stopping node lends no more shards, so all are soon back.
         let Some(planes) = Planes::of(&self.metadata, &self.shards) else {
             return;
         };
-        match self.stop.advance(planes, &self.sessions, self.tick) {
+        let sessions = &self.sessions;
+        match self.stop.advance(planes, sessions, has_members, self.tick) {
             Progress::Wait => {}
             // The node answers the requests that it has read, and refuses new ones.
             Progress::Drain => {

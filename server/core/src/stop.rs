@@ -26,6 +26,7 @@ enum Phase {
     /// The node serves as usual, while the planes refuse new work and give up their groups.
     HandingOver,
     /// New requests are refused, and those that were read get their answers, until this tick.
+    /// Beside Apache Iggy, the node also logs out its members of consumer groups.
     Draining(u64),
     /// Peers and clients are disconnected before the flush, or they would wait for a node that only
     /// writes to its disk.
@@ -155,11 +156,12 @@ impl Stop {
     }
 
     /// Moves to the next phase if the current one has ended or timed out, and returns what the core
-    /// must do.
+    /// must do. `has_members` says whether logouts of group members have yet to commit.
     pub(super) fn advance(
         &mut self,
         planes: Planes<'_>,
         sessions: &Sessions,
+        has_members: bool,
         tick: u64,
     ) -> Progress {
         if self.phase == Phase::Flushing && tick >= self.next_count {
@@ -187,7 +189,14 @@ impl Stop {
             {
                 Progress::Wait
             }
+            Phase::Draining(_) if has_members && !gives_up(self.budget / 4 * 3) => Progress::Wait,
             Phase::Draining(_) => {
+                if has_members {
+                    warn!(
+                        "not all members of consumer groups were logged out; while Apache Iggy \
+                         leads, they keep their partitions until they are evicted"
+                    );
+                }
                 self.phase = Phase::Disconnecting;
                 Progress::Disconnect
             }

@@ -295,6 +295,9 @@ impl ConsumerGroups {
         let is_due = step.tick.is_multiple_of(REVOCATION_TICKS);
         if is_due {
             self.check_in_flight(step);
+            for (client, epoch) in members::members_to_log_out(step) {
+                step.end_session(client, epoch);
+            }
         }
         if !step.metadata.replica().is_primary() {
             self.moving.clear();

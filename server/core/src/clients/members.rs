@@ -1,6 +1,6 @@
 //! Serves two operator commands: listing the members of consumer groups, and evicting a client. An
 //! eviction ends the client's session and with it its memberships, which frees the partitions of a
-//! stuck consumer.
+//! stuck consumer. This file also finds the members that a stop has to log out.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
@@ -78,6 +78,29 @@ pub(crate) fn members(metadata: &MetadataPlane, sessions: &Sessions) -> Vec<Memb
             .filter_map(move |it| row(client, it))
     };
     state.members().flat_map(of_client).collect()
+}
+
+/// Returns the 0.11 members that a draining node must log out itself, with their epochs. Apache
+/// Iggy never logs out the members of another node, so under its lead they would keep their
+/// partitions for ever. Without a quorum no logout can commit, and none is returned.
+pub(crate) fn members_to_log_out(step: &Step<'_>) -> Vec<(ClientId, u64)> {
+    let (metadata, sessions) = (step.metadata, &*step.sessions);
+    if !(sessions.is_draining() && step.agreement.has_apache_iggy() && metadata.reaches_quorum()) {
+        return Vec::new();
+    }
+    let of_this_node = |client| {
+        let epoch = metadata.session(client)?.epoch;
+        let connection = sessions.v11_connection_of(client);
+        let bound = connection.and_then(|id| sessions.bound(id));
+        // A client that has followed the handover has closed its connection, but the logout that
+        // follows may have failed in the view change.
+        let is_here = bound.is_some_and(|bound| bound.epoch == epoch)
+            || metadata.is_ending(client, epoch)
+            || node_of(metadata, client) == Some(step.policy.identity.replica);
+        is_here.then_some((client, epoch))
+    };
+    let members = metadata.state().members().filter(|it| !v12::is_key(*it));
+    members.filter_map(of_this_node).collect()
 }
 
 /// Logs a client out on an operator's request. `number` identifies that request, and the answer
