@@ -117,8 +117,8 @@ pub use snapshot_file::{
     snapshot_chunks, snapshot_trailer,
 };
 pub use superblock::{
-    Identity, SUPERBLOCK_BYTES, SuperblockDecodeError, SuperblockRecord, decode_superblock,
-    encode_superblock,
+    Identity, SUPERBLOCK_BYTES, SUPERBLOCK_BYTES_MAX, SuperblockDecodeError, SuperblockRecord,
+    decode_superblock, encode_superblock, iggy_offset_reservation,
 };
 pub use superblock_file::{
     LoadedSuperblock, Persist, RETRY_TICKS_MAX, SuperblockCopy, SuperblockError, SuperblockFile,

@@ -15,8 +15,12 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub(crate) const RECORD_BYTES: usize = 66;
 /// Length of a record without offset frontier, written by older builds.
 pub(crate) const RECORD_BYTES_SHORT: usize = 58;
-/// Length of a superblock file.
+/// Length of a record of Apache Iggy, which appends its offset reservation.
+const RECORD_BYTES_IGGY: usize = 74;
+/// Length of a superblock file that this build writes.
 pub const SUPERBLOCK_BYTES: usize = ENVELOPE_BYTES + RECORD_BYTES + SEAL_BYTES;
+/// Length of the longest superblock file that this build reads, which is that of Apache Iggy.
+pub const SUPERBLOCK_BYTES_MAX: usize = ENVELOPE_BYTES + RECORD_BYTES_IGGY + SEAL_BYTES;
 
 const ENVELOPE_BYTES: usize = 28;
 const SEAL_BYTES: usize = 8;
@@ -156,13 +160,14 @@ impl SuperblockRecord {
         zerocopy::transmute!(raw)
     }
 
-    /// Reads a record of 66 bytes, or of 58 with an offset frontier of zero.
+    /// Reads a record of 66 bytes, or of 58 with an offset frontier of zero, or of 74 without its
+    /// [offset reservation](iggy_offset_reservation).
     ///
     /// # Errors
     ///
     /// Another length, or a log view above the view.
     pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockDecodeError> {
-        if bytes.len() != RECORD_BYTES && bytes.len() != RECORD_BYTES_SHORT {
+        if ![RECORD_BYTES_SHORT, RECORD_BYTES, RECORD_BYTES_IGGY].contains(&bytes.len()) {
             return Err(SuperblockDecodeError::Length(bytes.len()));
         }
         let mut padded = [0; RECORD_BYTES];
@@ -250,4 +255,13 @@ pub fn decode_superblock(bytes: &[u8]) -> Result<(u64, SuperblockRecord), Superb
         return Err(SuperblockDecodeError::SequenceZero);
     }
     Ok((envelope.sequence.get(), SuperblockRecord::decode(payload)?))
+}
+
+/// Returns the offset reservation of an intact superblock file that Apache Iggy has written, and
+/// `None` for any other file. A single node of Apache Iggy has assigned no offset at or above it.
+#[must_use]
+pub fn iggy_offset_reservation(bytes: &[u8]) -> Option<u64> {
+    decode_superblock(bytes).ok()?;
+    let field = bytes.get(ENVELOPE_BYTES + RECORD_BYTES..bytes.len() - SEAL_BYTES)?;
+    field.try_into().ok().map(u64::from_le_bytes)
 }

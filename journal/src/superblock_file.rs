@@ -17,7 +17,7 @@ use crate::disk::{
 use crate::path::{DiskPath, PathError};
 use crate::retry::{Attempts, Pause};
 use crate::superblock::{
-    Identity, SUPERBLOCK_BYTES, SuperblockDecodeError, SuperblockRecord, decode_superblock,
+    Identity, SUPERBLOCK_BYTES_MAX, SuperblockDecodeError, SuperblockRecord, decode_superblock,
     encode_superblock,
 };
 
@@ -190,7 +190,7 @@ fn load_copy(
     let length =
         |len: u64| SuperblockDecodeError::Length(usize::try_from(len).unwrap_or(usize::MAX));
     let path = copy_path(dir, copy).map_err(|_| unverifiable(length(0)))?;
-    let bytes = match read_file(view, &path, SUPERBLOCK_BYTES as u64) {
+    let bytes = match read_file(view, &path, SUPERBLOCK_BYTES_MAX as u64) {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return Ok(None),
         Err(ReadFileError::Disk(error)) => return Err(error.into()),

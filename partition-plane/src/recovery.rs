@@ -12,6 +12,7 @@ pub(crate) mod conversion;
 mod error;
 pub(crate) mod file_state;
 mod gaps;
+mod iggy;
 pub(crate) mod kept_commits;
 pub(crate) mod kept_writes;
 mod offsets;
@@ -42,6 +43,7 @@ use biplane_wire::{Checksum, Op, PartitionKey, View};
 use self::conversion::FoundConversion;
 use self::error::Unreadable;
 use self::file_state::Sharing;
+pub use self::iggy::{IggyRefusal, check_iggy_folder};
 use self::kept_commits::KeptCommits;
 pub use self::kept_writes::{KeptWrites, kept_writes};
 pub use self::outcome::Recovered;
@@ -209,7 +211,8 @@ impl Folder<'_> {
         found.is_amnesic = is_damaged && self.node.replica_count > 1 || is_unconverted;
         let read = self.read_all(&mut found);
         let causes = (is_damaged, is_unconverted || self.has_missed_switch());
-        match read.and_then(|()| self.replace_superblock(causes, &mut found)) {
+        let read = read.and_then(|()| self.replace_superblock(causes, &mut found));
+        match read.and_then(|()| self.take_over_from_iggy(&mut found)) {
             Ok(()) => found,
             // The deliberate bug treats a folder that cannot be read as damaged.
             Err(error) if error.is_damage() || biplane_vsr::mutated!(UnavailableIsDamaged) => {

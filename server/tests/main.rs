@@ -18,6 +18,7 @@ mod disks;
 mod faults;
 mod gaps;
 mod http;
+mod iggy_folders;
 mod inspect;
 mod limits;
 mod local_cluster;

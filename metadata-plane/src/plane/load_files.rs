@@ -15,10 +15,10 @@ use std::ops::RangeInclusive;
 
 use biplane_journal::{
     DiskOp, DiskPath, DiskView, Entry, Identity, LoadedSuperblock, MemoryDisk,
-    OpenError as JournalError, Pairing, ReadFileError, Recovered, SUPERBLOCK_BYTES, SuperblockCopy,
-    SuperblockDecodeError, SuperblockError, SuperblockRecord, WalConfig, Witnessing, check_pairing,
-    decode_superblock, load_superblock, open_snapshot, read_around_damage, read_file,
-    recover_witnessed,
+    OpenError as JournalError, Pairing, ReadFileError, Recovered, SUPERBLOCK_BYTES_MAX,
+    SuperblockCopy, SuperblockDecodeError, SuperblockError, SuperblockRecord, WalConfig,
+    Witnessing, check_pairing, decode_superblock, load_superblock, open_snapshot,
+    read_around_damage, read_file, recover_witnessed,
 };
 use biplane_state_transfer::METADATA_ARTIFACT_BYTES_MAX;
 use biplane_wire::{Checksum, Op, xxh3};
@@ -350,7 +350,7 @@ struct SuperblockCopyFile {
 fn copies(disk: &dyn DiskView) -> Result<[SuperblockCopyFile; 2], OpenError> {
     let read = |copy: SuperblockCopy| -> Result<SuperblockCopyFile, OpenError> {
         let path = folder()?.join(copy.name())?;
-        let bytes = match read_file(disk, &path, SUPERBLOCK_BYTES as u64) {
+        let bytes = match read_file(disk, &path, SUPERBLOCK_BYTES_MAX as u64) {
             Err(ReadFileError::Disk(error)) if error.kind != MEDIUM_ERROR => {
                 return Err(SuperblockError::Disk(error).into());
             }

@@ -94,7 +94,7 @@ fn is_marker_in_use(group: GroupId, path: &DiskPath, disk: &dyn DiskView) -> boo
 }
 
 /// Returns `false` if each file below `folder` is empty, or only describes other files.
-fn may_have_data(folder: &DiskPath, disk: &dyn DiskView) -> bool {
+pub(super) fn may_have_data(folder: &DiskPath, disk: &dyn DiskView) -> bool {
     const DESCRIPTIONS: [&str; 6] = [
         owner::FILE_NAME,
         segment_manifest::END_NAME,
@@ -215,10 +215,10 @@ impl Folder<'_> {
         let predates_owners = || self.disk.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
         let is_owner = match (self.owner, found.owner) {
             (Some(own), Some(stored)) => own.is_same_partition(stored),
-            // A folder from a release without `owner` files cannot belong to a partition that is
-            // being created now.
+            // A folder from a release without `owner` files, or from Apache Iggy, cannot belong to
+            // a partition that is being created now.
             (Some(_), None) => {
-                !(self.spec.is_new && recorded_revision.is_some() && predates_owners())
+                !(self.spec.is_new && found.superblock.record.is_some() && predates_owners())
             }
             (None, stored) => stored.is_none_or(|stored| stored.revision == revision),
         };

@@ -276,9 +276,14 @@ impl Folder<'_> {
         // An empty segment without an index marks skipped offsets, so nothing is missing after it.
         let marks_gap = file_len == Some(0) && self.has_no_index(start)? && size == 0;
         let mut missing_until = following.filter(|following| *following > next && !marks_gap);
+        let is_skipped = match missing_until {
+            Some(following) if is_single_node => self.is_anchored(&scanned.segment, following)?,
+            _ => false,
+        };
         let is_torn = match action {
             NextAction::Stop => true,
             _ if following.is_none() => !rest.1.is_empty(),
+            _ if is_skipped => false,
             _ => {
                 missing_until.is_some()
                     && is_unsynced
@@ -326,13 +331,15 @@ impl Folder<'_> {
             .take()
             .filter(|_| matches!(action, NextAction::Continue))
         {
-            // A single node skips the torn offsets. An empty segment marks where that gap begins.
-            Some(_) if is_torn => {
+            // A single node skips the torn offsets, and those that Apache Iggy has skipped. An
+            // empty segment marks where that gap begins.
+            Some(_) if is_torn || is_skipped => {
                 found.fixups.extend(self.paths.create_segment(next));
                 found
                     .segments
                     .extend((size > 0).then(|| Segment::empty(next)));
-                found.skipped_from = found.skipped_from.into_iter().chain([next]).min();
+                let lost = is_torn.then_some(next);
+                found.skipped_from = found.skipped_from.into_iter().chain(lost).min();
             }
             Some(following) => self.estimate_missing(following, rest.1.end, found)?,
             None => {}

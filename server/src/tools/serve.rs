@@ -1,5 +1,6 @@
 //! `biplane serve`: one node in this process, until it is asked to stop.
 
+use std::cell::LazyCell;
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use clap::Args;
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
+use super::source;
 use crate::config::{Config, ConfigError, Identity, Variables};
 use crate::core::traces;
 use crate::driver::node::supervised::Report;
@@ -19,6 +21,7 @@ use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle, advice
 use crate::driver::observe;
 use crate::driver::observe::{LogFiles, LoggingError};
 use crate::driver::os::{runtime, signals};
+use crate::driver::storage::boot_folder;
 use crate::driver::storage::clearing::ConfiguredFolders;
 use crate::driver::storage::file_disk::DataFolder;
 use crate::driver::threads::cpus;
@@ -144,6 +147,12 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         .data
         .clone()
         .unwrap_or_else(|| PathBuf::from(&config.path));
+    if !args.fresh {
+        // This comes before the lock file and the log, so that a refused folder stays unchanged.
+        let current = LazyCell::new(|| source::current_partitions(&path));
+        let is_current = |group| current.as_ref().is_none_or(|it| it.contains(&group));
+        boot_folder::check_iggy_folder(&path, &is_current).map_err(BootError::Folder)?;
+    }
     let folder = DataFolder::open(&path).map_err(BootError::Folder)?;
     let deleted = args
         .fresh

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::backup::{Checked, read_backup_chunk};
 pub(super) use self::foreign::Foreign;
+pub(super) use self::node::current_partitions;
 use super::archive::generations::Generation;
 use super::archive::{Archive, ArchiveError, Manifest};
 use super::deadline::parse_timeout;

@@ -10,6 +10,7 @@ use biplane_journal::{
 use biplane_metadata_plane::OpenError;
 use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
+use biplane_partition_plane::recovery::IggyRefusal;
 use rustix::io::Errno;
 
 use crate::config::ConfigError;
@@ -198,7 +199,19 @@ fn of_folder(error: &FolderError) -> &'static str {
         {
             "give `serve` and `restore` the same --data, or move the restored files away"
         }
-        FolderError::Unusable { source, .. } => of_io(source),
+        FolderError::Unusable { source, .. } => {
+            match source.get_ref().and_then(|it| it.downcast_ref()) {
+                Some(IggyRefusal::NotStopped(_)) => {
+                    "start Apache Iggy on its folder unless it runs, stop it with SIGTERM, wait \
+                     until it has exited, and copy the folder again"
+                }
+                Some(_) => {
+                    "start this node on an empty folder, and the other nodes refill it \
+                     (docs/reference/apache-iggy.md)"
+                }
+                None => of_io(source),
+            }
+        }
         FolderError::InUse { .. } => {
             "a node runs on it: stop that one, or give this one a folder of its own with --data"
         }

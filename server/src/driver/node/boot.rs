@@ -157,6 +157,9 @@ impl Node {
         let listeners = UnboundListeners::open(&settings.config, &identity)?;
         let folder = settings.folder;
         BootFolder::of(folder.path()).run(|files| boot::check_complete(files))?;
+        // Only `serve` reads the metadata beforehand. Here a partition that Apache Iggy has not
+        // stopped opens above its reservation, and reports the loss.
+        boot_folder::check_iggy_folder(folder.path(), &|_| false)?;
         boot_folder::check_restored_nearby(folder.path(), &settings.config.runtime.path)?;
         let shares = limits::shares(&settings.config);
         let frames = Arc::new(FramePool::new(shares.recycled));

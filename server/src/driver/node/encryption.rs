@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use biplane_partition_plane::REGISTRY_FILE;
 use biplane_partition_plane::cipher::SharedCipher;
 use biplane_wire::Recycler;
 
@@ -34,6 +35,7 @@ pub(crate) use self::visible_keys::VisibleKeys;
 pub(crate) use self::watch::Watch;
 use self::watch::{Evidence, Proof, Watched};
 use crate::config::{Config, ConfigError, Variables};
+use crate::core::boot::formats::CURRENT_CONFIG;
 use crate::core::used_keys::{OtherKeys, UsedKeys};
 use crate::core::{Input, boot};
 use crate::driver::node::BootError;
@@ -117,6 +119,16 @@ impl Encryption {
     }
 }
 
+/// Whether a single node of Apache Iggy has run last on the folder, with encryption. It writes no
+/// fingerprint, so only its record of the configuration in effect shows that.
+fn has_iggy_encrypted(config: &Config, folder: &Path) -> bool {
+    let record = folder.join(&config.runtime.path).join(CURRENT_CONFIG);
+    let is_enabled = |text: String| text.contains("\n[encryption]\nenabled = true\n");
+    !config.cluster.enabled
+        && !folder.join(REGISTRY_FILE).exists()
+        && std::fs::read_to_string(record).is_ok_and(is_enabled)
+}
+
 /// The configured keys, and what the data folder shows of them.
 struct AcceptedKeys {
     /// The first one encrypts.
@@ -147,7 +159,7 @@ impl AcceptedKeys {
         let used = UsedKeys::read(&FileView::of(folder));
         let is_encrypted = stored.is_some() || !used.is_empty();
         if !config.encryption.enabled {
-            return if is_encrypted {
+            return if is_encrypted || has_iggy_encrypted(config, folder) {
                 Err(refused(
                     "enabled",
                     "is false, but the messages are encrypted",

@@ -7,6 +7,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
+use biplane_partition_plane::{REGISTRY_FILE, recovery};
+use biplane_wire::GroupId;
 
 use super::compression::{Gain, Outcome, Progress, ReadFiles, WriteFiles};
 use super::file_disk::{
@@ -49,6 +51,22 @@ pub(crate) fn check_restored_nearby(root: &Path, runtime: &str) -> Result<(), Fo
             source: io::Error::other(RestoredNearby(restored)),
         }),
     }
+}
+
+/// Refuses a folder of Apache Iggy that must not be opened. It only reads, and needs no lock.
+pub(crate) fn check_iggy_folder(
+    root: &Path,
+    is_current: &dyn Fn(GroupId) -> bool,
+) -> Result<(), FolderError> {
+    // Only a folder on which this server has run has a partition registry.
+    if root.join(REGISTRY_FILE).exists() {
+        return Ok(());
+    }
+    let checked = recovery::check_iggy_folder(&FileView::of(root), is_current);
+    checked.map_err(|refusal| FolderError::Unusable {
+        path: root.to_owned(),
+        source: io::Error::other(refusal),
+    })
 }
 
 /// A data folder that this process has locked.

@@ -1,6 +1,6 @@
 //! The data folder of a stopped node, or a copy of it, as a source. Nothing in it changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -208,6 +208,17 @@ fn check_commits(
         findings.push(Finding::new(Data, None, text));
     }
     replay.overlay()
+}
+
+/// Returns the partitions that the folder's metadata names, or `None` if it is damaged.
+pub(in crate::tools) fn current_partitions(path: &Path) -> Option<BTreeSet<GroupId>> {
+    let view = FileView::of(path);
+    let record = superblock(&path.join("metadata"));
+    let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
+    let mut findings = Vec::new();
+    let state = read_metadata(path, &view, cluster, record, &mut findings).state;
+    let is_whole = findings.iter().all(|it| it.text.contains(boot::ROOT_FILE));
+    is_whole.then(|| state.topology().map(|it| it.group).collect())
 }
 
 fn single(cluster: ClusterId) -> Identity {
