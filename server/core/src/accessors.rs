@@ -82,13 +82,13 @@ impl Core {
         clients::expiring_tokens(&self.metadata, &self.sessions)
     }
 
-    /// Counts the 0.12 sessions of `user` whose credential is not known, if `caller` may ask that.
-    pub fn count_unknown_logins(
+    /// Counts the sessions of `user` by their credentials, if `caller` may ask that.
+    pub fn count_logins(
         &self,
         caller: Account,
         user: Identifier<'_>,
-    ) -> Result<usize, ErrorCode> {
-        clients::count_unknown_logins(&self.metadata, &self.sessions, caller, user)
+    ) -> Result<clients::LoginCounts, ErrorCode> {
+        clients::count_logins(&self.metadata, &self.sessions, caller, user)
     }
 
     /// Returns the number of sessions that this node has evicted.

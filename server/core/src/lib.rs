@@ -101,9 +101,9 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub use self::clients::{
-    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, END_ACCESS, ExpiringToken, HTTP_WAIT, MemberRow,
-    account_of, is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target,
-    user_of, work_requests,
+    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, END_ACCESS, ExpiringToken, HTTP_WAIT, LoginCounts,
+    MemberRow, account_of, is_bind, is_cancel, may_read_servers, options, partition_contexts,
+    send_target, user_of, work_requests,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work, members_to_log_out};
 use self::disk::{Backlog, DiskFailures};

@@ -486,7 +486,9 @@ fn root_password(location: &Location, is_given: bool) -> Result<(), RecoverError
     let order_file = folder.join(RootPasswordReset::FILE);
     let text = format!(
         "Start the node. It sets the password of {:?}, and logs recover_root_password.\n\
-         {status} ends its sessions, deletes its tokens, and reactivates it.\n{lead}\
+         {status} ends its sessions, deletes its tokens, and reactivates it.\n\
+         An active user keeps them: if the old password has leaked, run `biplane user end-access` \
+         afterwards.\n{lead}\
          To withdraw the order, delete {}.",
         root.username,
         order_file.display()

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use biplane_wire::Operation;
+use serde_json::json;
 
 use super::ended_access::lasting_sessions;
 use super::revocation::status;
@@ -86,6 +87,32 @@ fn a_manager_resets_a_password_but_neither_their_own_nor_that_of_root() {
     );
     assert!(site.accepts(0, "app", "renewed") && !site.accepts(0, "app", &old));
     site.audited("outcome=done action=reset_password object=app user=admin");
+}
+
+#[test]
+fn a_new_password_says_how_many_sessions_the_old_one_keeps() {
+    let mut site = Site::of(lasting_sessions(1));
+    let old = site.secret("user create app --admin");
+    let token = site.secret("token create own --user app");
+    let _connected = RawClient::login_as(site.cluster.address(0), "app", &old).unwrap();
+    site.detached(0, &["app", &old]);
+    // Neither a token's session nor one of HTTP counts.
+    site.detached(0, &[&token]);
+    let bearer = site.http_token(0, "app", &old);
+    site.run(&format!("topic create s t --token={token}"));
+    site.call(0, &bearer, "POST /streams", &json!({ "name": "other" }));
+    let change = |words: &str, input: &str| feed(&mut site.command(words), input.as_bytes());
+    for (words, input) in [
+        ("user password app --reset", "second\n"),
+        ("user password app", "second\nthird\n"),
+    ] {
+        let told = text(&change(words, input));
+        assert!(told.contains("up to 2 sessions"), "{told}");
+        assert!(told.contains("biplane user end-access"), "{told}");
+    }
+    site.run("user end-access app --yes");
+    let shown = printed(change("user password app --reset --json", "fourth\n"));
+    assert!(shown.contains("\"open_sessions\":0"), "{shown}");
 }
 
 #[test]

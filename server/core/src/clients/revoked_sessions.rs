@@ -5,6 +5,7 @@
 //! This module checks the metadata state and does not react to single ops. So it also works after a
 //! state transfer, and for a login that completes after the deletion.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use biplane_metadata_plane::state::users::UserStatus;
@@ -58,23 +59,43 @@ fn log_out_ended(step: &mut Step<'_>, clients: RangeInclusive<ClientId>) {
     }
 }
 
-/// Counts the 0.12 sessions of `user` that a token's deletion may miss, because their credential is
-/// not known here. `caller` needs the right to list that user's tokens.
-pub(crate) fn count_unknown_logins(
+/// The sessions of one user that outlast a change of a credential.
+#[derive(Debug, Default)]
+pub struct LoginCounts {
+    /// The 0.12 sessions that a token's deletion may miss, because their credential is not known.
+    pub unknown: usize,
+    /// The sessions that may have logged in with a password, and so outlast its change. Of the
+    /// sessions outside protocol 0.12, only their own nodes know the credential and the transport.
+    pub password: usize,
+}
+
+/// `caller` needs the right to list the tokens of `user`.
+pub(crate) fn count_logins(
     metadata: &MetadataPlane,
     sessions: &Sessions,
     caller: Account,
     user: Identifier<'_>,
-) -> Result<usize, ErrorCode> {
+) -> Result<LoginCounts, ErrorCode> {
     let caller = user_of(metadata, caller)?.id;
     let user_id = on_behalf::authorize(metadata.state(), caller, Operation::NonReplicated, user)?;
-    let unknown = metadata.sessions(v12::KEYS).filter(|it| {
-        it.user_id == user_id
-            && metadata.recorded_login(it.client, it.epoch) == RecordedLogin::Unknown
-            && !sessions.v12_logins.contains(it.client)
-            && !metadata.has_lost_access(user_id, it.client, it.epoch)
-    });
-    Ok(unknown.count())
+    // HTTP checks the credential of each request.
+    let needs_no_password = BTreeSet::from_iter(sessions.all().filter_map(|(_, it)| {
+        (it.token.is_some() || it.protocol() == Protocol::Http).then_some(it.bound?.client)
+    }));
+    let mut counts = LoginCounts::default();
+    for session in metadata.sessions(ClientId(0)..=ClientId(u128::MAX)) {
+        let (client, epoch) = (session.client, session.epoch);
+        if session.user_id != user_id || metadata.has_lost_access(user_id, client, epoch) {
+            continue;
+        }
+        let login = metadata.recorded_login(client, epoch);
+        let is_unknown = login == RecordedLogin::Unknown && !sessions.v12_logins.contains(client);
+        counts.unknown += usize::from(is_unknown && v12::is_key(client));
+        let has_token = matches!(login, RecordedLogin::Token(..))
+            || sessions.v12_logins.token_of(client).is_some();
+        counts.password += usize::from(!has_token && !needs_no_password.contains(&client));
+    }
+    Ok(counts)
 }
 
 /// Evicts the clients of all such sessions.

@@ -106,9 +106,9 @@ impl Node {
             Question::Members(account, answer) => {
                 let _ = answer.try_send(may_inspect(account).map(|()| self.core.members()));
             }
-            Question::UnknownLogins(account, user, answer) => {
+            Question::Logins(account, user, answer) => {
                 let user = user.get().ok_or(ErrorCode::InvalidIdentifier);
-                let count = user.and_then(|user| self.core.count_unknown_logins(account, user));
+                let count = user.and_then(|user| self.core.count_logins(account, user));
                 let _ = answer.try_send(count);
             }
             Question::Evict(account, evictee, answer) => {

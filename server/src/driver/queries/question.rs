@@ -22,7 +22,8 @@ use crate::core::monitor::readiness::Readiness;
 use crate::core::monitor::usage::{ConsumerRow, TopicRow, UsagePage, UsageQuery};
 use crate::core::write_preconditions::ambiguity::DeletionPath;
 use crate::core::{
-    Account, Credential, Evictee, Export, Exported, Identified, Input, MemberRow, Steering,
+    Account, Credential, Evictee, Export, Exported, Identified, Input, LoginCounts, MemberRow,
+    Steering,
 };
 use crate::driver::os::runtime::Sender;
 use crate::driver::peer::Refusals;
@@ -95,8 +96,12 @@ pub(crate) enum Question {
     },
     /// Who is in which consumer group? For those who may read servers.
     Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
-    /// How many 0.12 sessions of this user have a credential that is not known?
-    UnknownLogins(Account, OwnedIdentifier, Sender<Result<usize, ErrorCode>>),
+    /// With which credentials have the sessions of this user logged in?
+    Logins(
+        Account,
+        OwnedIdentifier,
+        Sender<Result<LoginCounts, ErrorCode>>,
+    ),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
     /// An operator command; the answer is why that has no effect, if it has none.

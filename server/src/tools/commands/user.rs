@@ -395,8 +395,15 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
         return Err("nothing was changed: the new passwords differ".into());
     }
     let path = format!("/users/{}", user.segment());
-    if let Some(present) = present {
+    let count_sessions = || {
+        let sessions = cluster.read(&format!("{path}/sessions")).ok()?;
+        sessions["password_logins"].as_u64()
+    };
+    let open_sessions = if let Some(present) = present {
+        // The change may end the command's own login.
+        let count = count_sessions();
         replace_password(&cluster, &path, &present, &new)?;
+        count
     } else {
         let rule = "a reset takes manage_users, and is never for your own password or root's. For \
                     root, see `biplane recover root-password`";
@@ -404,8 +411,22 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
         cluster
             .ask("PUT", &format!("{path}/password-reset"), &body)
             .map_err(|error| explain_managed(error, &user, rule))?;
-    }
-    let json = json!({ "username": name, "changed": true });
+        count_sessions()
+    };
+    let sessions = match open_sessions {
+        Some(0) => "no session of the old password is open".to_owned(),
+        Some(count) => format!(
+            "the old password keeps up to {} open",
+            words::counted(count, "session")
+        ),
+        // An older node does not count them.
+        None => "any sessions of the old password stay open".to_owned(),
+    };
+    words::complain(format_args!(
+        "{sessions}, and the user's access tokens stay valid; if that password has leaked, run \
+         `biplane user end-access USER`"
+    ));
+    let json = json!({ "username": name, "changed": true, "open_sessions": open_sessions });
     args.common
         .show(&json, || format!("Changed the password of user {user}."));
     Ok(())

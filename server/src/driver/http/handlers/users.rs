@@ -395,8 +395,11 @@ impl Web {
             Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
             Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
         };
-        let count = self.ask(|answer| Question::UnknownLogins(caller.account, user, answer));
-        Ok(Answer::json(&json!({ "unknown_logins": count.await? })))
+        let counts = self.ask(|answer| Question::Logins(caller.account, user, answer));
+        let counts = counts.await?;
+        Ok(Answer::json(&json!({
+            "unknown_logins": counts.unknown, "password_logins": counts.password,
+        })))
     }
 
     /// Creates a token of the user whom the path names, or else of the caller.
