@@ -28,7 +28,7 @@ setting() { sed -n "/^\[$1\]\$/,/^\[/s/^$2 = //p" "${configs[0]}" | tr -d '"'; }
 route=serving scheme=http
 [[ $(setting cluster enabled) != true ]] || route=live
 [[ $(setting http.tls enabled) != true ]] || scheme=https
-address=$(setting http address | sed 's/^0\.0\.0\.0:/127.0.0.1:/; s/^\[::\]:/[::1]:/')
+address=$(setting http address | sed 's/^0\.0\.0\.0:/127.0.0.1:/; s/^\[::\]:/127.0.0.1:/')
 # The certificate need not name this address, and the request carries no secret.
 exec curl --disable --silent --show-error --fail-with-body --max-time 4 --noproxy '*' --globoff \
     --insecure "$scheme://$address/health/${1:-$route}"

@@ -2,6 +2,7 @@
 
 pub(crate) mod fetch;
 pub(crate) mod hosts;
+pub(crate) mod listening;
 pub(crate) mod origins;
 pub(crate) mod refusals;
 pub(crate) mod stream;

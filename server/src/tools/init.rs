@@ -5,6 +5,7 @@
 //!   FOLDER/client/      ca.pem, root.password
 //!   FOLDER/ca/          the CA's key, and what it has issued
 //!   FOLDER/renewal-N/   the certificates of one `--renew`
+//!   FOLDER/.gitignore   keeps all of it out of Git
 //! ```
 //!
 //! It never changes a file: each run writes one new folder, which appears whole or not at all.
@@ -23,7 +24,7 @@ use clap::{Args, value_parser};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use self::authority::Authority;
+use self::authority::{APPLE_DAYS_MAX, Authority};
 use self::helm::Release;
 use self::host::Host;
 use self::node_config::Roster;
@@ -63,8 +64,9 @@ pub(super) struct InitArgs {
     #[arg(long, value_name = "PORT", conflicts_with_all = ["renew", "helm"])]
     #[arg(value_parser = value_parser!(u16).range(1..=65531))]
     first_port: Option<u16>,
-    /// How many days the nodes' certificates last
-    #[arg(long, default_value_t = 825, value_parser = value_parser!(u32).range(1..=3650))]
+    /// How many days the nodes' certificates last. Apple's systems refuse more than 825
+    #[arg(long, default_value_t = APPLE_DAYS_MAX)]
+    #[arg(value_parser = value_parser!(u32).range(1..=3650))]
     days: u32,
     /// Issue new certificates with the CA in this folder of an earlier run
     #[arg(long, value_name = "FOLDER")]

@@ -12,12 +12,18 @@ use crate::backup::site::files;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
+use crate::support::files::compile_library;
 use crate::support::ports::HeldPorts;
 use crate::support::{TestFolder, server, wait_until};
 
-struct Desk(TestFolder);
+/// A folder, and the variables of the commands that run there.
+struct Desk(TestFolder, Vec<(&'static str, String)>);
 
 impl Desk {
+    fn new() -> Self {
+        Self(TestFolder::new(), Vec::new())
+    }
+
     /// A line for a shell that finds the program under test, in a folder of the desk.
     fn shell(&self, folder: &str, line: &str) -> Command {
         let program = server::program_under_test();
@@ -26,6 +32,7 @@ impl Desk {
         isolate(shell.args(["-c", line]), &self.0.path().join("home"));
         shell
             .env("PATH", path)
+            .envs(self.1.iter().cloned())
             .current_dir(self.0.path().join(folder));
         shell
     }
@@ -80,16 +87,13 @@ impl Desk {
 
 #[test]
 fn the_printed_commands_run_a_single_node() {
-    Desk(TestFolder::new()).set_up(&["127.0.0.1"]);
+    Desk::new().set_up(&["127.0.0.1"]);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn three_nodes_run_as_printed_and_reload_renewed_certificates() {
-    let (desk, hosts) = (
-        Desk(TestFolder::new()),
-        ["127.0.0.1", "127.0.0.2", "127.0.0.3"],
-    );
+    let (desk, hosts) = (Desk::new(), ["127.0.0.1", "127.0.0.2", "127.0.0.3"]);
     let mut nodes = desk.set_up(&hosts);
     desk.init("--renew cluster");
     for host in hosts {
@@ -106,7 +110,7 @@ fn three_nodes_run_as_printed_and_reload_renewed_certificates() {
 
 #[test]
 fn a_renewal_keeps_the_ca_and_the_names_and_changes_no_file() {
-    let desk = Desk(TestFolder::new());
+    let desk = Desk::new();
     desk.init("a.example b.example c.example --name balancer.example");
     let before = files(desk.0.path());
     assert_fails(
@@ -132,15 +136,79 @@ fn a_renewal_keeps_the_ca_and_the_names_and_changes_no_file() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_name_is_served_over_ipv6_and_ipv4_and_on_a_kernel_without_ipv6() {
+    let world = TestFolder::new();
+    let folder = world.path().display().to_string();
+    compile_library("surroundings/shim.c", &world.path().join("names.so"));
+    compile_library("commands/failing.c", &world.path().join("failing.so"));
+    fs::create_dir(world.path().join("names")).unwrap();
+    for (address, failing) in [("::1", ""), ("127.0.0.1", ""), ("127.0.0.1", "ipv6")] {
+        fs::write(world.path().join("names/node.example"), address).unwrap();
+        let variables = vec![
+            (
+                "LD_PRELOAD",
+                format!("{folder}/names.so {folder}/failing.so"),
+            ),
+            ("SURROUNDINGS", folder.clone()),
+            ("FAILING", failing.to_owned()),
+        ];
+        let desk = Desk(TestFolder::new(), variables);
+        let nodes = desk.set_up(&["node.example"]);
+        assert!(
+            nodes[0].told().contains("transport=\"quic\""),
+            "{}",
+            nodes[0].told()
+        );
+    }
+}
+
+#[test]
+fn git_takes_no_file_of_a_run_or_of_a_renewal() {
+    let desk = Desk::new();
+    desk.init("10.0.0.1");
+    desk.init("--helm shop --out chart");
+    let added = "git init -q && git add -A && git ls-files";
+    assert_eq!(printed(desk.output(added)), "");
+    // The folder of an older release has no such file.
+    printed(desk.output("rm cluster/.gitignore"));
+    desk.init("--renew cluster");
+    assert!(!printed(desk.output(added)).contains("renewal"));
+}
+
+#[test]
+fn a_certificate_spans_at_most_the_825_days_that_apple_accepts() {
+    // Each begins a day before the run.
+    for (flags, days) in [
+        ("", 825),
+        ("--days 825", 825),
+        ("--days 1", 2),
+        ("--days 900", 901),
+    ] {
+        let desk = Desk::new();
+        desk.init(&format!("10.0.0.1 {flags}"));
+        let der = CertificateDer::from_pem_slice(&desk.read("cluster/10.0.0.1/node.pem")).unwrap();
+        // The validity is the only sequence of two times.
+        let times =
+            |bytes| yasna::parse_der(bytes, |it| it.collect_sequence_of(|it| it.read_utctime()));
+        let times = der.windows(32).find_map(|bytes| times(bytes).ok()).unwrap();
+        let span = (*times[1].datetime() - *times[0].datetime()).whole_seconds();
+        assert_eq!(span, days * 86_400 - i64::from(days == 825), "{flags}");
+    }
+}
+
+#[test]
 fn bad_input_writes_nothing() {
-    let desk = Desk(TestFolder::new());
+    let desk = Desk::new();
     for (words, code, reason) in [
         ("a b", 1, "1, 3 or 5"),
         ("a b a", 1, "twice"),
         ("a b 127.0.0.1", 1, "loopback"),
-        ("10.0.0.1:8090", 2, "10.0.0.1:8090"),
+        ("10.0.0.1:8090", 2, "port"),
         ("../a", 2, "../a"),
         ("0.0.0.0", 2, "0.0.0.0"),
+        ("node_1", 2, "no underscore"),
+        ("a --name '*.example'", 2, "without a wildcard"),
         ("--renew missing", 1, "missing"),
         ("--helm Shop", 2, "small letters"),
     ] {

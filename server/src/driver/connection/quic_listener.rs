@@ -11,13 +11,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::Endpoint;
-use socket2::SockRef;
+use socket2::{SockRef, Type};
 use tracing::{debug, info, warn};
 
 use super::ListenerState;
 use super::quic_settings::{Settings, Windows};
 use super::quic_streams::{self, CLOSE_CODE, CLOSE_REASON};
 use crate::config::{Config, ConfigError, Identity};
+use crate::driver::net::listening;
 use crate::driver::net::tls::TlsError;
 use crate::driver::os::runtime;
 
@@ -92,7 +93,7 @@ impl Listener {
 }
 
 fn bind(address: SocketAddr, settings: Settings) -> io::Result<(Endpoint, SocketAddr)> {
-    let socket = UdpSocket::bind(address)?;
+    let socket = UdpSocket::from(listening::bind(address, Type::DGRAM)?);
     let options = SockRef::from(&socket);
     let received = options.set_recv_buffer_size(SOCKET_BUFFER);
     if let Err(error) = received.and(options.set_send_buffer_size(SOCKET_BUFFER)) {

@@ -4,7 +4,7 @@
 //! Neither a relay nor a tunnel gives the caller a permission. A relayed request carries the
 //! caller's token, and through a tunnel the caller logs in as any TCP client does.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use biplane_metadata_plane::Freshness;
@@ -44,7 +44,7 @@ impl ClientPort {
         let listens = config.tcp.address.parse().map(|it: SocketAddr| it.ip());
         let ip = match listens {
             Ok(ip) if !ip.is_unspecified() => ip,
-            Ok(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
+            // `::` includes IPv4, and the host may lack `::1`.
             _ => Ipv4Addr::LOCALHOST.into(),
         };
         Self {

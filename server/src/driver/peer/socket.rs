@@ -9,9 +9,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use biplane_vsr::constants::ticks_from_millis;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{SockRef, TcpKeepalive, Type};
 use tracing::debug;
 
+use crate::driver::net::listening;
 use crate::driver::os::platform;
 use crate::driver::os::runtime::{TcpListener, TcpStream};
 
@@ -42,13 +43,7 @@ pub struct ListenError {
 /// Binds exactly `address`, alone (chapter 02 section 2.1).
 pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
     let open = || -> std::io::Result<TcpListener> {
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&address.into())?;
+        let socket = listening::bind(address, Type::STREAM)?;
         socket.listen(BACKLOG)?;
         socket.set_nonblocking(true)?;
         TcpListener::new(std::net::TcpListener::from(socket))

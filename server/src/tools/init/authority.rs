@@ -18,6 +18,8 @@ use crate::tools::files::At as _;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
+/// Apple's systems refuse a server's certificate that is valid for longer.
+pub(super) const APPLE_DAYS_MAX: u32 = 825;
 /// Every certificate has these too, for a port-forward and for commands on the node's host.
 const LOCAL_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 
@@ -99,6 +101,11 @@ impl Authority {
     pub(super) fn issue(&self, names: impl Iterator<Item = String>, days: u32) -> Outcome<Leaf> {
         let names = BTreeSet::from_iter(names.chain(LOCAL_NAMES.map(String::from)));
         let mut leaf = parameters(Vec::from_iter(names), "Biplane node", days)?;
+        if days <= APPLE_DAYS_MAX {
+            // The limit includes the backdated day, and both ends of the period (RFC 5280).
+            let limit = leaf.not_before + DAY * APPLE_DAYS_MAX - Duration::from_secs(1);
+            leaf.not_after = leaf.not_after.min(limit);
+        }
         leaf.is_ca = IsCa::ExplicitNoCa;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

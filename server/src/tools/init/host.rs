@@ -1,12 +1,15 @@
 //! A host on the command line of `biplane init`.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::config::is_host_name;
+
+const NAME_RULE: &str = "it is no IP address or host name. A name has ASCII letters, digits and \
+                         inner hyphens between its dots, and no underscore";
 
 /// An IP address or a host name, in its canonical form. It is safe as the name of a folder.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -23,7 +26,12 @@ impl Host {
         &self.0
     }
 
-    pub(super) fn is_ipv6(&self) -> bool {
+    /// A name may have addresses of either kind, whatever it resolves to here and now.
+    pub(super) fn may_have_ipv6(&self) -> bool {
+        self.0.parse::<Ipv4Addr>().is_err()
+    }
+
+    fn is_ipv6(&self) -> bool {
         self.0.parse::<Ipv6Addr>().is_ok()
     }
 
@@ -48,7 +56,11 @@ impl FromStr for Host {
                 Err("another folder has this name; write the host's full name".to_owned())
             }
             Err(_) if is_host_name(&text) => Ok(Self(text)),
-            Err(_) => Err("write one IP address or host name, without a port".to_owned()),
+            Err(_) if text.contains('*') => Err("write each name, without a wildcard".to_owned()),
+            Err(_) if text.contains([':', '/']) => {
+                Err("write one IP address or host name, without a scheme, port or path".to_owned())
+            }
+            Err(_) => Err(NAME_RULE.to_owned()),
         }
     }
 }

@@ -74,13 +74,13 @@ impl<'a> Roster<'a> {
         ));
     }
 
-    /// A wildcard also works behind NAT. Nodes on loopback share a machine, so each takes its own
-    /// address.
+    /// A wildcard also works behind NAT, and `::` includes IPv4. Nodes on loopback share a machine,
+    /// so each takes its own address.
     fn bind_address(&self, host: &Host) -> Host {
         match host.as_str() {
             "localhost" => Host::unchecked("127.0.0.1"),
             text if is_loopback(text) => host.clone(),
-            _ if self.hosts.iter().any(Host::is_ipv6) => Host::unchecked("::"),
+            _ if self.hosts.iter().any(Host::may_have_ipv6) => Host::unchecked("::"),
             _ => Host::unchecked("0.0.0.0"),
         }
     }

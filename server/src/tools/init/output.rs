@@ -30,7 +30,8 @@ impl Output {
     pub(super) fn new(folder: &Path) -> Self {
         Self {
             folder: folder.components().collect(),
-            files: Vec::new(),
+            // The folder has keys and passwords, and may be inside a checkout.
+            files: vec![(".gitignore".to_owned(), "*\n".to_owned())],
             instructions: vec![format!("Wrote {}.", folder.display())],
         }
     }
