@@ -88,7 +88,7 @@ fn more_partitions_delete_nothing() {
     let site = Site::start(1);
     site.run("topic create s t --max-size 8MiB");
     site.produce("s t --raw", vec![b'x'; 3 << 20]);
-    site.run("topic alter s t --partitions 8");
+    site.run("topic alter s t --partitions 8 --yes");
     assert_fails(
         site.output("topic alter s t --max-size 4MiB"),
         1,

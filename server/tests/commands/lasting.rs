@@ -130,7 +130,7 @@ fn a_producer_follows_the_number_of_partitions() {
     let mut input = producer.stdin.take().unwrap();
     input.write_all(b"first\n").unwrap();
     wait_for(&site, "consume s t", "first");
-    site.run("topic alter s t --partitions 2");
+    site.run("topic alter s t --partitions 2 --yes");
     wait_until("the new partition's use", LIMIT, || {
         input.write_all(b"more\n").unwrap();
         let shown = site.run("consume s t --partition 1");

@@ -136,7 +136,7 @@ fn reading_begins_and_ends_where_it_is_told() {
         .unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "12");
-    site.run("topic alter s t --partitions 2");
+    site.run("topic alter s t --partitions 2 --yes");
     let mut producer = site.command("produce s t --partition 1");
     let mut producer = producer
         .stdin(Stdio::piped())

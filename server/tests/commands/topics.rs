@@ -48,7 +48,7 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
     }
 
     site.produce("s t --partition 0", "a\nb\n");
-    site.run("topic alter s t --retention forever --partitions 3");
+    site.run("topic alter s t --retention forever --partitions 3 --yes");
     site.run("topic alter s t --name u");
     site.run("topic alter s u --partitions 1 --yes");
     let shown = site.run("topic describe s u");

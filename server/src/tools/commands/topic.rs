@@ -1,5 +1,6 @@
 //! `biplane topic`: create, describe, alter, copy, purge and delete.
 
+mod alter;
 pub(super) mod conversion;
 mod copy;
 pub(super) mod declared;
@@ -15,9 +16,7 @@ use biplane_wire::{ErrorCode, TlvField};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
-use self::conversion::Step;
 use self::description::{OptionText, description, with_numbers};
-use self::losses::Losses;
 use super::list::{self, ListArgs};
 use super::topic_address::{TopicAddress, TopicArgs};
 use super::{Common, members, values};
@@ -44,7 +43,7 @@ pub(in crate::tools) enum TopicCommand {
     Describe(DescribeArgs),
     /// Change the limits, the durability, the name or the number of partitions of a topic. Lower
     /// limits, strict retention and another number of partitions can delete messages
-    Alter(AlterArgs),
+    Alter(alter::AlterArgs),
     /// Copy the messages, options and groups of a topic from this or another cluster, a backup, or
     /// Apache Iggy. Exit code 0: complete; 1: run it again; 3: the topics do not match
     Copy(Box<copy::CopyArgs>),
@@ -115,29 +114,6 @@ pub(in crate::tools) struct DescribeArgs {
 }
 
 #[derive(Args)]
-pub(in crate::tools) struct AlterArgs {
-    #[command(flatten)]
-    topic_address: TopicArgs,
-    #[command(flatten)]
-    limits: Limits,
-    /// The new number of partitions; keys then map to other partitions. A lower number deletes the
-    /// last partitions with their messages
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    partitions: Option<u32>,
-    /// persisted converts a replicated topic while applications run, waits for the end, and cannot
-    /// be undone. replicated opts an unconverted topic out of automatic conversion
-    #[arg(long, value_parser = ["replicated", "persisted"])]
-    durability: Option<String>,
-    /// The new name
-    #[arg(long, value_parser = values::new_name)]
-    name: Option<String>,
-    #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    common: Common,
-}
-
-#[derive(Args)]
 pub(in crate::tools) struct DeleteArgs {
     #[command(flatten)]
     topic_address: TopicArgs,
@@ -185,7 +161,7 @@ pub(in crate::tools) fn run(command: TopicCommand) -> ExitCode {
     words::exit_code(match command {
         TopicCommand::Create(args) => create(&args),
         TopicCommand::Describe(args) => describe(&args),
-        TopicCommand::Alter(args) => alter(&args),
+        TopicCommand::Alter(args) => alter::run(&args),
         TopicCommand::Copy(args) => return copy::run(&args),
         TopicCommand::Delete(args) => delete(&args),
         TopicCommand::Purge(args) => purge(&args),
@@ -427,94 +403,6 @@ fn change_once(
 /// Returns the partition's incarnation, which each purge changes; 0 if the node does not report it.
 fn incarnation(partition: &Value) -> u64 {
     number(&partition["context"]["incarnation"])
-}
-
-fn alter(args: &AlterArgs) -> Outcome<()> {
-    // Checked first, since partitions are deleted before the limit is set.
-    if args
-        .limits
-        .max_size
-        .is_some_and(|size| size < SEGMENT_BYTES_MIN)
-    {
-        return Err("--max-size must be at least 1 MiB".into());
-    }
-    let mut patch = args.limits.options();
-    patch.extend(args.name.as_ref().map(|name| ("name".into(), json!(name))));
-    if patch.is_empty() && args.partitions.is_none() && args.durability.is_none() {
-        let flags =
-            "--retention, --max-size, --retention-mode, --durability, --partitions or --name";
-        return Err(format!("say what to change: {flags}").into());
-    }
-    let cluster = args.common.connect()?;
-    let topic_address = &args.topic_address.resolve(&cluster, Intent::Use)?;
-    let topic = record(&cluster, topic_address)?;
-    let topic_address = &named(topic_address, &topic);
-    let (before, path) = (
-        number(&topic["partitions_count"]),
-        path_of(topic_address, &topic),
-    );
-    let after = args.partitions.map_or(before, u64::from);
-    let losses = Losses::of(&topic, &args.limits, after);
-    let deleted = losses.parts.join(", and ");
-    let wanted = args.durability.as_deref();
-    let step = wanted.map_or(Ok(None), |wanted| Step::to(wanted, &topic));
-    let step = step.map_err(|why| format!("{topic_address} {why}"))?;
-    let change = match step {
-        Some(Step::Convert) => format!("convert {topic_address} to persisted for good"),
-        _ => format!("alter {topic_address}"),
-    };
-    if !deleted.is_empty() {
-        args.topic_address
-            .resolve(&cluster, Intent::DeleteOrGrant)?;
-        losses.explain_delays(&cluster, topic_address);
-        let action = format!("{change}, and delete {deleted}");
-        args.consent.require_for(&cluster, &path, &topic, &action)?;
-        // A later step may fail after partitions have been deleted.
-        words::complain(format_args!("this will {action}"));
-    } else if step == Some(Step::Convert) {
-        args.consent.require_for(&cluster, &path, &topic, &change)?;
-    }
-    let explain = |error| topic_address.explain(error, "manage");
-    // This comes first, so that a refusal leaves the topic as it was.
-    let begun = step.map(|it| it.begin(&cluster, topic_address, &topic));
-    begun.transpose().map_err(explain)?;
-    let resize = |method, target: &str, body| {
-        let is_done = |now: &Value| now["partitions_count"] == after;
-        change_once(
-            &cluster,
-            topic_address,
-            &topic,
-            (method, target, body),
-            is_done,
-        )
-        .map_err(explain)
-    };
-    let partitions = format!("{path}/partitions");
-    let count = after.abs_diff(before);
-    // In this order no partition's share of the size is ever below both the old and the new one.
-    if after < before {
-        resize(
-            "DELETE",
-            &format!("{partitions}?partitions_count={count}"),
-            Value::Null,
-        )?;
-    }
-    if !patch.is_empty() {
-        cluster
-            .change(&topic, "PUT", &path, &Value::Object(patch))
-            .map_err(explain)?;
-    }
-    if after > before {
-        resize("POST", &partitions, json!({ "partitions_count": count }))?;
-    }
-    step.map_or(Ok(()), |it| it.wait(&cluster, topic_address, &topic))?;
-    let altered = with_numbers(&cluster.read(&path)?);
-    let state = wanted.map_or_else(String::new, |it| format!(" It is {it}, and stays so."));
-    args.common.show(&altered, || match deleted.as_str() {
-        "" => format!("Altered {topic_address}.{state}"),
-        _ => format!("Altered {topic_address}.{state} This deletes {deleted}."),
-    });
-    Ok(())
 }
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {

@@ -1,4 +1,4 @@
-//! Predicts what `topic alter` deletes.
+//! Predicts what `topic alter` deletes, and which consumers it affects.
 //!
 //! Retention removes whole segments, and a size limit removes one only when the later segments of
 //! its partition fill the share that the other partitions leave it. So a partition with one segment
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::Limits;
 use crate::core::options::{RETENTION_MODE, STRICT};
+use crate::tools::commands::checkpoint_group::belongs_to_copy;
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::connect::Cluster;
@@ -124,23 +125,12 @@ impl Losses {
         if !self.is_by_retention {
             return;
         }
-        // An unavailable partition must not keep the topic from being changed.
-        let Ok(figures) = topic_address.reader(cluster).consumers(true) else {
-            return;
-        };
         let blocks = |partition: &Value| {
             let has_position = partition["stored_offset"].is_u64() || partition["at_start"] == true;
             has_position && number(&partition["lag"]) > 0 || number(&partition["held_bytes"]) > 0
         };
-        let rows = figures.rows.iter();
-        let blocking = Vec::from_iter(rows.filter(|row| items(&row["partitions"]).any(blocks)));
-        for row in blocking.iter().take(NAMED_MAX) {
-            let who = match row["kind"].as_str() {
-                Some("group") => format!("group {}", row["consumer"]),
-                _ => format!("consumer {}", row["id"]),
-            };
-            let unread = words::messages(number(&row["lag"]));
-            words::complain(match (self.is_strict, number(&row["held_bytes"])) {
+        name_consumers(cluster, topic_address, |row, who, unread| {
+            let line = match (self.is_strict, number(&row["held_bytes"])) {
                 (false, _) => format!(
                     "retention waits for {who}, which has {unread} to read; see `biplane release`"
                 ),
@@ -152,10 +142,45 @@ impl Losses {
                      are beyond the limits already",
                     words::bytes(held)
                 ),
-            });
-        }
-        if blocking.len() > NAMED_MAX {
-            words::complain(format_args!("and for {} more", blocking.len() - NAMED_MAX));
-        }
+            };
+            items(&row["partitions"]).any(blocks).then_some(line)
+        });
+    }
+}
+
+/// Names the consumers that may get a key's messages out of order once the key has moved.
+pub(super) fn explain_backlogs(cluster: &Cluster, topic_address: &TopicAddress) {
+    name_consumers(cluster, topic_address, |row, who, unread| {
+        let is_copy = row["consumer"].as_str().is_some_and(belongs_to_copy);
+        (number(&row["lag"]) > 0 && !is_copy).then(|| {
+            format!(
+                "{who} has {unread} to read, and may get later messages of their keys first; to \
+                 keep the order, stop the producers until `biplane lag` shows 0"
+            )
+        })
+    });
+}
+
+/// Prints the lines that `describe` makes of each consumer's row, name and unread messages.
+fn name_consumers(
+    cluster: &Cluster,
+    topic_address: &TopicAddress,
+    describe: impl Fn(&Value, &str, &str) -> Option<String>,
+) {
+    // An unavailable partition must not keep the topic from being changed.
+    let Ok(figures) = topic_address.reader(cluster).consumers(true) else {
+        return words::complain("the consumers' positions are unknown; see `biplane lag`");
+    };
+    let line = |row: &Value| {
+        let who = match row["kind"].as_str() {
+            Some("group") => format!("group {}", row["consumer"]),
+            _ => format!("consumer {}", row["id"]),
+        };
+        describe(row, &who, &words::messages(number(&row["lag"])))
+    };
+    let lines = Vec::from_iter(figures.rows.iter().filter_map(line));
+    lines.iter().take(NAMED_MAX).for_each(words::complain);
+    if lines.len() > NAMED_MAX {
+        words::complain(format_args!("and {} more", lines.len() - NAMED_MAX));
     }
 }
