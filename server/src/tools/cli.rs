@@ -13,8 +13,8 @@ use super::commands::{
 use super::status::usage;
 use super::words::exit_code;
 use super::{
-    backup, bench, config_command, deadline, dev, evict, freeze, help, init, inspect, may_stop,
-    recover, refill, restore, serve, status, steer, verify,
+    backup, bench, config_command, deadline, dev, evict, files, freeze, help, init, inspect,
+    may_stop, recover, refill, restore, serve, status, steer, verify,
 };
 use crate::driver::print;
 
@@ -57,7 +57,7 @@ enum Command {
     /// List, create, describe, alter, copy, purge or delete topics
     #[command(subcommand)]
     Topic(topic::TopicCommand),
-    /// List, describe, move or delete consumer groups
+    /// List, create, describe, move or delete consumer groups
     #[command(subcommand)]
     Group(group::GroupCommand),
     /// Manage users and their rights
@@ -140,7 +140,14 @@ pub fn main() -> ExitCode {
     let matches = help::parse(command_line());
     deadline::enforce(&matches);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    print::exit_code(run(cli.command.unwrap_or(Command::Serve(cli.serve))))
+    let command = cli.command.unwrap_or(Command::Serve(cli.serve));
+    let prints_log = matches!(command, Command::Serve(_) | Command::Dev(_));
+    let code = run(command);
+    // The output may be the only copy of a secret, or of what the next command deletes.
+    if !prints_log {
+        print::write_output(files::sync_output);
+    }
+    print::exit_code(code)
 }
 
 fn command_line() -> clap::Command {

@@ -3,10 +3,12 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{
     DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown,
 };
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use biplane_wire::GroupId;
 
@@ -143,6 +145,22 @@ pub(super) fn sync_dir(path: &Path) -> Result<(), FileError> {
         .sync_all()
         .map_err(explain)
         .at(path)
+}
+
+/// Syncs standard output if it is a regular file, on a file system that can sync.
+pub(super) fn sync_output() -> io::Result<()> {
+    static FOLDER: Once = Once::new();
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if !file.metadata()?.is_file() {
+        return Ok(());
+    }
+    // The shell may have just created the file. Its folder may be unknown or unreadable, and the
+    // common file systems then still sync a new name with its file.
+    FOLDER.call_once(|| drop(fs::canonicalize("/dev/stdout").map(|it| sync_dir(parent(&it)))));
+    match file.sync_data() {
+        Err(error) if advice::is_unsupported(error.raw_os_error()) => Ok(()),
+        synced => synced,
+    }
 }
 
 /// The names in a directory, sorted; none when it does not exist.

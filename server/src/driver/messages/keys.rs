@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::json;
 
-const HEADER: &str = "biplane-key";
+pub(crate) const HEADER: &str = "biplane-key";
 pub(crate) const KEY_BYTES_MAX: usize = 255;
 
 pub(crate) fn is_usable(key: &[u8]) -> bool {

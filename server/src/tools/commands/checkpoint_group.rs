@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::copied;
+use super::{copied, values};
 use crate::core::copy_records;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::items;
@@ -26,6 +26,14 @@ pub(super) fn is_checkpoint_group(name: &str) -> bool {
 /// topic.
 pub(super) fn belongs_to_copy(name: &str) -> bool {
     name == copied::GROUP || is_checkpoint_group(name) || copy_records::subject(name).is_some()
+}
+
+/// Parses the name of a group that a user creates.
+pub(super) fn new_group_name(name: &str) -> Result<String, String> {
+    if belongs_to_copy(name) {
+        return Err("such names are for the groups of `topic copy`".to_owned());
+    }
+    values::new_name(name)
 }
 
 /// Deletes the records of the group that was at `path`, if it was a checkpoint group.

@@ -1,12 +1,13 @@
 //! `biplane consume`: prints messages, each partition in order.
 //!
 //! Without `--group` it stores nothing. With it, an offset is stored only after its message was
-//! written out, and read if the output is a pipe or a socket. So an interruption repeats messages
-//! and skips none.
+//! written out: read from a pipe or a socket, or synced to a file. So an interruption repeats
+//! messages and skips none.
 
 mod backlog;
 mod deleted;
 mod exec;
+mod keys;
 mod member;
 mod output;
 mod read_progress;
@@ -73,6 +74,12 @@ pub(in crate::tools) struct ConsumeArgs {
     /// Only these partitions, with commas
     #[arg(long, value_delimiter = ',')]
     partition: Vec<u32>,
+    /// Only the messages with this key, in whichever partition
+    #[arg(long, conflicts_with = "group", value_parser = values::name)]
+    key: Option<String>,
+    /// Only the last message of each key. It reads the topic twice, and keeps all keys in memory
+    #[arg(long, conflicts_with_all = ["group", "follow"])]
+    latest: bool,
     /// Read as a member of this consumer group, and move its offsets; it is created if it is
     /// missing. A number needs --by-id or --by-name
     #[arg(long, conflicts_with_all = ["from", "partition"], value_parser = values::name)]
@@ -130,7 +137,15 @@ pub(in crate::tools) fn run(args: &ConsumeArgs) -> Outcome<()> {
         &topic_address,
         group.as_ref().map(group_identifier),
     );
-    let outcome = reader.and_then(|reader| copy(reader, args));
+    let outcome = reader.and_then(|mut reader| {
+        if args.latest {
+            copy(&mut reader, args)?;
+            reader.return_to_latest();
+        }
+        copy(&mut reader, args)?;
+        reader.keys.report();
+        Ok(())
+    });
     outcome.map_err(|error| topic_address.explain(error, "read"))?;
     if deadline::has_passed() {
         Err("stopped reading".into())
@@ -139,7 +154,7 @@ pub(in crate::tools) fn run(args: &ConsumeArgs) -> Outcome<()> {
     }
 }
 
-fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
+fn copy(reader: &mut Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
     let format = match (args.common.json, args.raw) {
         (true, _) => Format::Json,
         (_, true) => Format::Raw,
@@ -167,15 +182,18 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
             Err(error) => (Vec::new(), Some(error)),
         };
         for fetch in &fetches {
-            let count = u32::try_from(left).unwrap_or(u32::MAX).min(args.batch);
-            if count == 0 || is_stopped() {
+            if left == 0 || is_stopped() {
                 break;
             }
+            // A search may read many messages for each one that it prints.
+            let is_search = args.key.is_some() || args.latest;
+            let count = u32::try_from(left).ok().filter(|_| !is_search);
+            let count = count.unwrap_or(u32::MAX).min(args.batch);
             match reader.fetch(fetch, count) {
                 Ok(reply) => {
                     let began = Instant::now();
                     let mut backlog = Backlog::default();
-                    let mut page = reader.take(&reply, |message| match args.group {
+                    let mut page = reader.take(&reply, left, |message| match args.group {
                         Some(_) => output.enqueue(message, &mut backlog),
                         None => output.write(message),
                     })?;
@@ -183,7 +201,7 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
                         Some(_) => member.deliver(
                             backlog,
                             &mut output,
-                            &mut reader,
+                            reader,
                             &mut page.messages,
                             is_stopped,
                         )?,
@@ -201,12 +219,12 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
         }
         // The pipe is read also while no reply comes.
         if fetches.is_empty() || trouble.is_some() {
-            reader.store(output.length_read())?;
+            reader.store(output.length_read()?)?;
         }
         match trouble {
             Some(error) => reader.recover(error, &mut attempts)?,
             None => attempts = Attempts::default(),
         }
     }
-    member.finish(&mut output, &mut reader, is_stopped)
+    member.finish(&mut output, reader, is_stopped)
 }

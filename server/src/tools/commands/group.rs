@@ -1,8 +1,9 @@
-//! `biplane group`: shows and moves the offsets of a consumer group.
+//! `biplane group`: creates a consumer group, and shows and moves its offsets.
 //!
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
 mod apply;
+mod create;
 mod retention;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use crate::tools::words;
 
 #[derive(Subcommand)]
 pub(in crate::tools) enum GroupCommand {
+    /// Create a group, which begins at the oldest message unless you move it
+    Create(create::CreateArgs),
     /// Show the members or workers of a group, and its position and lag in each partition
     Describe(GroupArgs),
     /// Move a group without members, so that it reads messages again or skips them. It needs the
@@ -135,6 +138,7 @@ struct Move {
 
 pub(in crate::tools) fn run(command: GroupCommand) -> Outcome<()> {
     match command {
+        GroupCommand::Create(args) => create::run(&args),
         GroupCommand::Describe(args) => describe(&args),
         GroupCommand::Seek(args) => seek(&args),
         GroupCommand::List(args) => list::groups(&args),
@@ -211,8 +215,7 @@ impl GroupAddress {
         let topic_record = block_on(cluster.get(node, &topic_address.path()))?;
         let list = format!("consumers?partitions={}", u32::MAX);
         let figures = block_on(topic_address.reader(cluster).figures_of(node, &list))?.exact()?;
-        let missing =
-            || format!("{topic_address} has no group {name}; `biplane lag` lists the groups");
+        let missing = || format!("{topic_address} has no group {name}; see `biplane group list`");
         let target = format!(
             "{}/consumer-groups/{}",
             topic_address.path(),
@@ -360,18 +363,17 @@ impl SeekArgs {
             if !self.partition.is_empty() && !self.partition.contains(&partition) {
                 continue;
             }
-            let first_from = |kind: &str, value: u64| -> Outcome<u64> {
+            let header_at = |kind: &str, value: u64| -> Outcome<Value> {
                 let query = format!("partition_id={partition}&kind={kind}&value={value}");
                 let target = format!("{}/messages?{query}&count=1", group.topic_path);
-                let polled = block_on(cluster.get(node, &target))?;
-                let offset = polled["messages"][0]["header"]["offset"].as_u64();
-                Ok(offset.unwrap_or(end_offset))
+                Ok(block_on(cluster.get(node, &target))?["messages"][0]["header"].clone())
             };
+            let offset_of = |header: &Value| header["offset"].as_u64().unwrap_or(end_offset);
+            let by_offset = |offset: u64| header_at("offset", offset).map(|it| offset_of(&it));
             let from = progress.next_offset;
             let position = match self.to {
                 Destination::At(position) => position,
                 Destination::By(count) => {
-                    let by_offset = |offset: u64| first_from("offset", offset);
                     Position::Offset(distance::move_by(from, count, end_offset, by_offset)?)
                 }
             };
@@ -391,10 +393,20 @@ impl SeekArgs {
                     .with_retries(|it| consume::offset_by_origin(it, partition as u32, micros))?
                     .min(end_offset),
                 Position::Time(micros) => {
-                    let found = first_from("timestamp", micros)?;
+                    let header = header_at("timestamp", micros)?;
+                    let found = offset_of(&header);
                     if self.timestamps.is_none() && found < end_offset {
                         let record = group.copied.get(&partition).copied();
                         copied::check_search(partition as u32, found, record)?;
+                        let times = ["timestamp", "origin_timestamp"].map(|it| number(&header[it]));
+                        let created_at = number(&group.topic_record["created_at"]);
+                        copied::check_import(
+                            partition as u32,
+                            micros,
+                            times.into(),
+                            created_at,
+                            || Ok(by_offset(0)? == found),
+                        )?;
                     }
                     found
                 }

@@ -13,7 +13,7 @@ use crate::driver::os::clock;
 pub(super) const UNLIMITED: u64 = u64::MAX;
 /// Numbers of 16 digits are the microseconds of the years 2001 to 2286. A partition would need a
 /// million messages a second for 31 years to reach such an offset.
-const TIMESTAMPS: Range<u64> = 10_u64.pow(15)..10_u64.pow(16);
+pub(super) const TIMESTAMPS: Range<u64> = 10_u64.pow(15)..10_u64.pow(16);
 const SECOND: u64 = 1_000_000;
 /// The units in which times are shown, each with its microseconds.
 const TIME_UNITS: [(&str, u64); 6] = [

@@ -15,6 +15,10 @@ pub(super) struct NameTracker {
 }
 
 impl NameTracker {
+    pub(super) fn created_at(&self) -> Option<u64> {
+        self.seen.as_ref()?.1.as_u64()
+    }
+
     /// Sets `identifier` to the object's current name in the list at `parent`, and returns the
     /// object's path.
     pub(super) fn follow(

@@ -150,6 +150,11 @@ impl<'a> Session<'a> {
         self.routes.clear();
     }
 
+    /// When the topic was created; 0 before the first route, or if the user may not see that.
+    pub(in crate::tools) fn created_at(&self) -> u64 {
+        self.topic_tracker.created_at().unwrap_or(0)
+    }
+
     /// How many partitions the topic has now.
     pub(in crate::tools) fn partitions(&mut self) -> Outcome<u32> {
         Ok(self.ask_route(0)?.partitions_count)

@@ -125,6 +125,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ends("stream list"),
     destroys("stream delete shop --yes"),
     ends("group list"),
+    ends("group create shop orders new"),
     ends("group describe shop orders billing"),
     ends("group seek shop orders billing --to start --yes"),
     destroys("group delete shop orders billing --yes"),

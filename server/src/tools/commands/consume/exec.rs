@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::child::{Child, Ending};
-use super::ConsumeArgs;
+use super::{ConsumeArgs, output};
 use crate::core::work_requests::COUNT_MAX;
 use crate::driver::messages::headers;
 use crate::driver::os::signals;
@@ -44,7 +44,7 @@ pub(super) struct ExecArgs {
         long,
         value_name = "COMMAND",
         requires = "group",
-        conflicts_with_all = ["until", "timestamps", "raw", "json"]
+        conflicts_with_all = ["until", "timestamps", "raw", "json", "key", "latest"]
     )]
     pub(super) exec: Option<String>,
     /// Repeat a failed command this often, after pauses from a second up to a minute
@@ -275,7 +275,8 @@ impl Worker<'_> {
             let ending = child.wait(self.args.exec_timeout, || self.keep(lease))?;
             let failure = format!("the command {ending} at {place}");
             match (ending, &self.dead_letter) {
-                (Ending::Code(0), _) => return Ok(true),
+                // The command has inherited this process's standard output.
+                (Ending::Code(0), _) => return output::sync().map(|()| true),
                 // The shell could not run it. A typo must not drain a topic into the dead letters.
                 (Ending::Code(126 | 127), _) => {
                     return Err(format!("{failure}: it is missing or cannot be run").into());

@@ -44,7 +44,7 @@ impl Member {
             if output.write_some(&mut backlog)? == Written::Unread {
                 // A reader that quits early, like `head`, has discarded most of its last read. So
                 // no more of this reply is stored.
-                reader.store(output.length_read().min(earlier))?;
+                reader.store(output.length_read()?.min(earlier))?;
                 return Ok(Written::Unread);
             }
             reader.on_delivered(backlog.take_delivered());
@@ -59,7 +59,7 @@ impl Member {
                 is_refused = true;
             }
         }
-        reader.store(output.length_read())?;
+        reader.store(output.length_read()?)?;
         if is_refused {
             reader.return_to_delivered();
         }
@@ -75,7 +75,7 @@ impl Member {
         is_stopped: impl Fn() -> bool,
     ) -> Outcome<()> {
         let mut kept_alive_at = Instant::now();
-        let mut read = output.length_read();
+        let mut read = output.length_read()?;
         // `None` once the notice is printed.
         let mut read_at = Some(Instant::now());
         while read < output.length() && !output.is_closed(DRAIN_PERIOD) {
@@ -90,14 +90,14 @@ impl Member {
                 break;
             }
             tend(&mut kept_alive_at, output, reader)?;
-            if std::mem::replace(&mut read, output.length_read()) < read {
+            if std::mem::replace(&mut read, output.length_read()?) < read {
                 read_at = read_at.map(|_| Instant::now());
             } else if !is_stopped() && read_at.take_if(|at| at.elapsed() >= NOTICE_DELAY).is_some()
             {
                 words::complain("waiting until the output is read, to store its offsets");
             }
         }
-        reader.store(output.length_read()).map(drop)
+        reader.store(output.length_read()?).map(drop)
     }
 
     /// The time since the first call, which follows a signal or the timeout.
@@ -115,7 +115,7 @@ fn tend(
         return Ok(Stored::All);
     }
     reader.keep_alive()?;
-    let stored = reader.store(output.length_read())?;
+    let stored = reader.store(output.length_read()?)?;
     *kept_alive_at = Instant::now();
     Ok(stored)
 }

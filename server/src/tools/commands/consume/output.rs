@@ -13,6 +13,7 @@ use super::read_progress::ReadProgress;
 use super::rendering::Rendering;
 pub(super) use crate::driver::messages::Delivery;
 use crate::tools::connect::Outcome;
+use crate::tools::files;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
@@ -39,6 +40,8 @@ pub(super) struct Output {
     read_progress: ReadProgress,
     /// The bytes that [`Self::write_some`] has written.
     length: u64,
+    /// The part of `length` that is synced, if the output is a regular file.
+    synced: u64,
     /// The first failure since the last flush.
     failure: Option<io::Error>,
 }
@@ -57,6 +60,7 @@ impl Output {
             output_can_block: !kind.is_some_and(|kind| kind.is_file()),
             read_progress: ReadProgress::new(kind),
             length: 0,
+            synced: 0,
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
             format,
             failure: None,
@@ -89,10 +93,15 @@ impl Output {
         self.length
     }
 
-    /// [`Self::length`] without the bytes that may still wait in a pipe or socket.
-    pub(super) fn length_read(&mut self) -> u64 {
-        self.read_progress
-            .measure(self.writer.get_ref(), self.length)
+    /// [`Self::length`] without the bytes that may still wait in a pipe or socket. It syncs a
+    /// regular file, because the group stores the offsets within that length.
+    pub(super) fn length_read(&mut self) -> Outcome<u64> {
+        if !self.output_can_block && self.synced < self.length {
+            sync()?;
+            self.synced = self.length;
+        }
+        let file = self.writer.get_ref();
+        Ok(self.read_progress.measure(file, self.length))
     }
 
     /// Whether the reader closes its end within `wait`. This needs no write, so that `consume
@@ -109,6 +118,11 @@ impl Output {
                 .revents()
                 .intersects(PollFlags::ERR | PollFlags::HUP)
     }
+}
+
+/// Must succeed before a group moves past messages that may be only in a local file.
+pub(super) fn sync() -> Outcome<()> {
+    Ok(files::sync_output().map_err(unwritable)?)
 }
 
 fn written(result: io::Result<()>) -> Outcome<Written> {

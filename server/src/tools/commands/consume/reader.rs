@@ -17,6 +17,7 @@ use biplane_wire::{
 
 use super::ConsumeArgs;
 use super::deleted::Expected;
+use super::keys::KeyFilter;
 use super::output::Delivery;
 use super::span::{self, Span};
 use super::unstored::{Delivered, Unstored};
@@ -88,6 +89,7 @@ pub(super) struct Reader<'a> {
     session: Session<'a>,
     args: &'a ConsumeArgs,
     window: Window,
+    pub(super) keys: KeyFilter<'a>,
     topic_address: &'a TopicAddress,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
@@ -114,6 +116,7 @@ impl<'a> Reader<'a> {
             session,
             args,
             window: Window::of(args),
+            keys: KeyFilter::of(args),
             topic_address,
             group,
             cursors: BTreeMap::new(),
@@ -274,10 +277,12 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Hands the messages of a reply to `deliver`, and moves past them.
+    /// Hands the selected messages of a reply to `deliver`, and moves past the reply. Outside a
+    /// group it hands over at most `count`; a member must not fetch more than it prints.
     pub(super) fn take<'r>(
         &mut self,
         reply: &'r Message,
+        count: u64,
         mut deliver: impl FnMut(Delivery<'r>),
     ) -> Outcome<Page> {
         let fetched = Fetched::decode(reply.body())?;
@@ -337,7 +342,11 @@ impl<'a> Reader<'a> {
                         origin_timestamp: first_origin.saturating_add(delta),
                         frame,
                     };
-                    if message.offset < cursor.end && self.window.contains(&message) {
+                    if (page.messages < count || self.group.is_some())
+                        && message.offset < cursor.end
+                        && self.window.contains(&message)
+                        && self.keys.admits(&message)
+                    {
                         deliver(message);
                         page.messages += 1;
                     }
@@ -439,6 +448,16 @@ impl<'a> Reader<'a> {
     pub(super) fn return_to_delivered(&mut self) {
         for (partition, cursor) in &mut self.cursors {
             cursor.move_to(self.unstored.last_offset(*partition).map(|last| last + 1));
+        }
+    }
+
+    /// Moves the cursors back for the second pass of `--latest`.
+    pub(super) fn return_to_latest(&mut self) {
+        let mut ranges = self.keys.end_search();
+        for (partition, cursor) in &mut self.cursors {
+            let range = ranges.remove(partition).unwrap_or_default();
+            cursor.move_to(Some(range.start));
+            cursor.end = range.end;
         }
     }
 

@@ -95,6 +95,7 @@ pub(super) fn warn_if_empty(spans: &[Span]) {
 /// A message in the reply to a probe.
 struct Seen {
     offset: u64,
+    timestamp: u64,
     origin_timestamp: u64,
 }
 
@@ -138,6 +139,7 @@ impl<'s, 'a> Probe<'s, 'a> {
             let first_origin = batch.header().origin_timestamp();
             seen.extend(batch.frames().map(|frame| Seen {
                 offset: batch.offset_of(&frame),
+                timestamp: batch.header().base_timestamp(),
                 origin_timestamp:
                     first_origin.saturating_add(frame.header.timestamp_delta().into()),
             }));
@@ -175,13 +177,24 @@ impl<'s, 'a> Probe<'s, 'a> {
         if timestamps == Some(Timestamps::Origin) {
             return self.by_origin(micros);
         }
-        let found = self.first(strategy(PollingKind::Timestamp, micros), 1)?;
-        if timestamps.is_none() && found < self.end {
+        let (_, seen) = self.peek(strategy(PollingKind::Timestamp, micros), 1)?;
+        let Some(found) = seen.first().filter(|it| it.offset < self.end) else {
+            return Ok(self.end);
+        };
+        if timestamps.is_none() {
             // A running copy extends the record before each batch, so it is read after the search.
             let record = stored::external_offset(self.session, copied::GROUP, self.partition)?;
-            copied::check_search(self.partition, found, record)?;
+            copied::check_search(self.partition, found.offset, record)?;
+            let times = (found.timestamp, found.origin_timestamp);
+            copied::check_import(
+                self.partition,
+                micros,
+                times,
+                self.session.created_at(),
+                || Ok(self.first(strategy(PollingKind::Offset, 0), 1)? == found.offset),
+            )?;
         }
-        Ok(found)
+        Ok(found.offset)
     }
 
     fn offset_of(

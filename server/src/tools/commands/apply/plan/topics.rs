@@ -18,7 +18,7 @@ use crate::tools::commands::apply::change::{Change, Difference, Subject, Work};
 use crate::tools::commands::apply::file::{Declaration, Located, Topic};
 use crate::tools::commands::apply::inventory::{Inventory, Stream, id_of};
 use crate::tools::commands::apply::settings;
-use crate::tools::commands::checkpoint_group::belongs_to_copy;
+use crate::tools::commands::checkpoint_group::{belongs_to_copy, new_group_name};
 use crate::tools::commands::topic::conversion::{OLDER_PRIMARY, Step};
 use crate::tools::commands::topic::declared::{self, SIZE_LIMIT};
 use crate::tools::commands::topic_address::TopicAddress;
@@ -409,7 +409,8 @@ impl Planner<'_> {
         let subject_of = |name: &str| Subject::group(topic.stream_name, topic.name, name);
         for (name, group) in wanted.iter().filter(|(name, _)| !present.contains(*name)) {
             let subject = subject_of(name);
-            self.plan.check_new_name(group.line, &subject, group_name);
+            self.plan
+                .check_new_name(group.line, &subject, new_group_name);
             let work = Work::CreateGroup {
                 address: topic.address(),
                 seen: topic.record.cloned().unwrap_or_default(),
@@ -423,11 +424,4 @@ impl Planner<'_> {
         self.plan.unlisted.extend(unlisted.map(|it| subject_of(it)));
         Ok(())
     }
-}
-
-fn group_name(name: &str) -> Result<String, String> {
-    if belongs_to_copy(name) {
-        return Err("such names are for the groups of `topic copy`".to_owned());
-    }
-    values::new_name(name)
 }
