@@ -24,6 +24,7 @@ mod shards;
 mod stale_stores;
 mod topic_options;
 mod users;
+mod waiting_reads;
 mod workers;
 
 use serde_json::{Value, json};

@@ -100,6 +100,7 @@ pub(super) struct Targets {
     pub(super) hidden: BTreeSet<usize>,
     reported: usize,
     ready: u64,
+    /// Whether a watch has reported an error since the read's last turn.
     has_error: bool,
 }
 
@@ -124,7 +125,7 @@ impl Targets {
     /// Makes the messages of a hidden target count again.
     pub(super) fn unhide(&mut self, index: usize) {
         self.hidden.remove(&index);
-        if let Some(found) = self.all[index].found {
+        if let Some(found @ Ok(_)) = self.all[index].found {
             self.record_report(index, found);
         }
     }
@@ -141,8 +142,15 @@ impl Targets {
         self.reported == self.all.len() && (self.has_error || self.ready >= u64::from(min_count))
     }
 
-    pub(super) fn has_error(&self) -> bool {
-        self.has_error
+    /// Keeps the errors so far from waking the read again. Its polls find those that last, and one
+    /// that has passed, as of a partition that was opening, must not end the wait.
+    pub(super) fn begin_turn(&mut self) {
+        self.has_error = false;
+    }
+
+    /// Whether new messages in any target would be reported.
+    pub(super) fn are_watched(&self) -> bool {
+        self.watched.len() == self.all.len()
     }
 }
 

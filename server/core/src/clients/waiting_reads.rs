@@ -260,6 +260,7 @@ impl WaitingReads {
         let read = self.all.remove(&number);
         let mut read = read.expect("an ended read gives its turn up");
         read.phase = Phase::Polling;
+        read.targets.begin_turn();
         read.info.blocks_connection = true;
         let has_session = read.info.protocol == Protocol::V12 && !step.metadata.is_recovering();
         if has_session && !is_session_alive(step, read.bound) {
@@ -351,12 +352,12 @@ impl WaitingReads {
         }
         let mut reply = std::mem::take(&mut read.reply);
         // The reply can be empty, if retention, a gap or another reader has taken what the watch
-        // saw. The read then waits again.
+        // saw, or if the watch's error has passed. The read then waits again.
         let must_reconnect = read.info.protocol == Protocol::V12 && step.sessions.is_closing(id);
         let is_ending =
             must_reconnect || step.sessions.is_draining() || step.admission().is_frozen();
         let may_wait = step.tick < read.wake_at && !is_ending;
-        if may_wait && reply.is_empty() && !read.targets.has_error() {
+        if may_wait && reply.is_empty() && read.targets.are_watched() {
             return self.wait(step, read);
         }
         self.forget(step, &read);
