@@ -2,45 +2,153 @@
 //! index.
 
 use biplane_metadata_plane::Freshness;
-use biplane_wire::{Command, Operation};
+use biplane_metadata_plane::io::Outcome;
+use biplane_wire::{Codec as _, Command, ErrorCode, Operation, Permissions, v12};
 
-use crate::support::bodies::{create_user, global_permissions, name};
-use crate::support::cluster::{Client, Cluster};
+use crate::support::bodies::{create_topic, create_user, id, name, update_permissions};
+use crate::support::cluster::{Answer, Client, Cluster};
+
+/// Permissions with an entry for each stream or topic. Each may be read, and sent to if `sends`.
+fn rights(ids: &[(u32, Option<u32>)], sends: bool) -> Vec<u8> {
+    let mut all = Permissions::default();
+    for &(stream, topic) in ids {
+        let entry = all.streams.entry(stream).or_default();
+        if let Some(topic) = topic {
+            let flags = entry.topics.entry(topic).or_default();
+            (flags.read_topic, flags.send_messages) = (true, sends);
+        } else {
+            (entry.flags.read_stream, entry.flags.send_messages) = (true, sends);
+        }
+    }
+    all.encode()
+}
+
+fn new_user(username: &str, block: &[u8]) -> (Operation, Vec<u8>) {
+    let body = create_user(username, "secret", 1, Some(block));
+    (Operation::CreateUser, body)
+}
+
+fn grant(user: u32, block: &[u8]) -> (Operation, Vec<u8>) {
+    let body = update_permissions(&id(user), Some(block));
+    (Operation::UpdatePermissions, body)
+}
+
+fn stream(text: &str) -> (Operation, Vec<u8>) {
+    (Operation::CreateStream, name(text))
+}
+
+fn topic(text: &str) -> (Operation, Vec<u8>) {
+    (Operation::CreateTopic, create_topic(0, 1, text, &[]))
+}
+
+/// The result code of a request at node 0, and whether it has entered the log.
+fn call(cluster: &mut Cluster, client: &mut Client, request: (Operation, Vec<u8>)) -> (u32, bool) {
+    match cluster.call(0, &client.request(request.0, request.1)) {
+        Answer::Reply(_, Outcome::Committed { code, .. }) => (code, true),
+        Answer::Reply(_, Outcome::Refused(code)) => (code.as_u32(), false),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn rights_of_first_user(cluster: &mut Cluster) -> Vec<u8> {
+    cluster.await_convergence();
+    let users = cluster.plane(0).state().users();
+    users.permissions(1).expect("permissions").encode()
+}
 
 #[test]
-fn a_new_primary_keeps_the_grant_for_a_stream_that_the_old_one_was_creating() {
-    let mut cluster = Cluster::new(3);
+fn a_grant_for_a_missing_id_is_shown_until_a_creation_takes_that_id() {
+    let cluster = &mut Cluster::new(3);
     assert_eq!(cluster.await_primary(), 0);
-    let mut block = global_permissions(&[]);
-    block.pop();
-    // Stream 0 may be managed.
-    block.extend([1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
-    let alice = create_user("alice", "secret", 1, Some(&block));
-    let request = Client::login(&mut cluster, 0, 1).request(Operation::CreateUser, alice);
-    assert_eq!(cluster.commit(0, &request), 0);
-    // Enough ops for a snapshot, from which node 1 takes the grant for a stale one.
-    for id in 2..400 {
-        Client::login(&mut cluster, 0, id);
+    let client = &mut Client::login(cluster, 0, 1);
+    let early = [(1, Some(0)), (0, Some(0)), (0, Some(7)), (7, None)];
+    for request in [stream("first"), new_user("alice", &rights(&early, true))] {
+        assert_eq!(call(cluster, client, request), (0, true));
     }
-    cluster.await_convergence();
-    cluster.restart(1);
-    let mut client = Client::login(&mut cluster, 0, 400);
-    cluster.await_convergence();
-
-    cluster.lossy.push(Command::PrepareOk);
-    cluster.submit(0, &client.request(Operation::CreateStream, name("planned")));
-    cluster.settle();
-    cluster.crash(0);
-    cluster.run_until("node 1 leads", |cluster| cluster.plane(1).replica().leads());
-    cluster.run(2);
-    cluster.lossy.clear();
-    let has_stream = |cluster: &Cluster| !cluster.plane(1).state().streams().by_id().is_empty();
-    cluster.run_until("the stream", has_stream);
     cluster.run(100);
+    assert_eq!(rights_of_first_user(cluster), rights(&early, true));
+    for (request, removed) in [(stream("payroll"), 1), (topic("salaries"), 2)] {
+        assert_eq!(call(cluster, client, request), (0, true));
+        let left = rights(&early[removed..], true);
+        assert_eq!(rights_of_first_user(cluster), left);
+    }
+}
 
-    let state = cluster.plane(1).state();
-    let granted = state.users().permissions(1).expect("alice has permissions");
-    assert!(granted.streams.contains_key(&0));
+#[test]
+fn creations_behind_ops_in_flight_inherit_no_grant() {
+    let early = [(2, None), (0, Some(1)), (0, Some(7))];
+    let block = rights(&early, true);
+    let creations = [stream("a"), stream("b"), topic("a"), topic("b")];
+    for (applied, in_flight) in [
+        (vec![], vec![new_user("alice", &block)]),
+        (vec![new_user("alice", &block)], vec![]),
+        (
+            vec![new_user("alice", &rights(&[], true))],
+            vec![grant(1, &block)],
+        ),
+    ] {
+        let cluster = &mut Cluster::new(3);
+        assert_eq!(cluster.await_primary(), 0);
+        let client = &mut Client::login(cluster, 0, 1);
+        for request in [stream("first")].into_iter().chain(applied) {
+            assert_eq!(call(cluster, client, request), (0, true));
+        }
+        let requests = in_flight.into_iter().chain(creations.clone()).zip(2..);
+        let requests =
+            Vec::from_iter(requests.map(|((operation, body), id)| {
+                Client::login(cluster, 0, id).request(operation, body)
+            }));
+        cluster.lossy.push(Command::PrepareOk);
+        let tokens = Vec::from_iter(requests.iter().map(|it| cluster.submit(0, it)));
+        cluster.settle();
+        cluster.lossy.clear();
+        for token in tokens {
+            let answer = cluster.await_answer(token);
+            let is_done = matches!(answer, Answer::Reply(_, Outcome::Committed { code: 0, .. }));
+            assert!(is_done, "{answer:?}");
+        }
+        assert_eq!(rights_of_first_user(cluster), rights(&early[2..], true));
+    }
+}
+
+#[test]
+fn protocol_0_12_adds_no_right_on_a_missing_id() {
+    let cluster = &mut Cluster::new(3);
+    assert_eq!(cluster.await_primary(), 0);
+    let old = &mut Client::login(cluster, 0, 1);
+    let stored = [(0, Some(5)), (5, None)];
+    let alice = new_user("alice", &rights(&stored, false));
+    for request in [stream("first"), topic("first"), alice] {
+        assert_eq!(call(cluster, old, request), (0, true));
+    }
+    let client = &mut Client::login(cluster, 0, v12::KEYS.start().0);
+    let no_stream = rights(&[(1, None)], false);
+    let no_topic = rights(&[(0, Some(1))], false);
+    let committed = |code: ErrorCode| (code.as_u32(), true);
+    for (request, expected) in [
+        (new_user("bob", &no_stream), (1009, false)),
+        (new_user("bob", &no_topic), (2010, false)),
+        (grant(1, &no_stream), (1009, false)),
+        (grant(1, &no_topic), (2010, false)),
+        (grant(1, &rights(&stored[..1], true)), (2010, false)),
+        (grant(1, &rights(&stored[1..], true)), (1009, false)),
+        (grant(1, &rights(&[(5, Some(0))], false)), (1009, false)),
+        (
+            new_user("alice", &no_stream),
+            committed(ErrorCode::UserAlreadyExists),
+        ),
+        (
+            grant(0, &no_stream),
+            committed(ErrorCode::CannotChangePermissions),
+        ),
+        (grant(9, &no_stream), committed(ErrorCode::ResourceNotFound)),
+    ] {
+        assert_eq!(call(cluster, client, request), expected);
+        assert_eq!(rights_of_first_user(cluster), rights(&stored, false));
+    }
+    let more = rights(&[stored[0], stored[1], (0, Some(0))], false);
+    assert_eq!(call(cluster, client, grant(1, &more)), (0, true));
+    assert_eq!(rights_of_first_user(cluster), more);
 }
 
 #[test]

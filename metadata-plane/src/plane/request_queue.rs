@@ -5,8 +5,8 @@
 //! only at admission. Both need a state that no op in flight is about to change:
 //!
 //! - Every request waits for an update or deletion of a user, and is then checked again.
-//! - The creation of a stream or topic waits for a deletion, and until no stale grant (a permission
-//!   for a deleted stream or topic) is left.
+//! - The creation of a stream or topic waits for a deletion and for new permissions, and until no
+//!   stale grant (a permission for a deleted stream or topic, or for the id that it takes) is left.
 //! - A change of a user or of permissions waits for another, and until no stale grant is left.
 //! - A request whose preconditions (`Expected`) name the `created_at` of its target waits for every
 //!   update or deletion, and is then checked.
@@ -28,12 +28,12 @@ use biplane_wire::request::MetadataBody;
 use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, PARTITION_RESIZE_DISABLED};
 use biplane_wire::{
     ClientId, ErrorCode, EvictionReason, FrameBuffer, Op, Operation, PrepareHeader, RequestNumber,
-    RoutedRequestHeader,
+    RoutedRequestHeader, v12,
 };
 
 use super::MetadataPlane;
 use super::preconditions::Expected;
-use super::stale_grants::Grant;
+use super::stale_grants::{self, Grant};
 use super::{access, conversions, fixed_partitions, preconditions};
 use crate::io::Output;
 use crate::state::permissions::Action;
@@ -84,12 +84,41 @@ impl MetadataPlane {
             && in_flight < self.config.limits.prepare_queue_depth.into()
     }
 
-    /// Whether there are stale grants that the primary may remove now. It does not while an Apache
-    /// Iggy peer is connected, which might not apply an `UpdatePermissions` that no client made.
+    /// Whether the primary may remove grants. It does not while an Apache Iggy peer is connected,
+    /// which might not apply an `UpdatePermissions` that no client made.
+    fn may_remove_grants(&self) -> bool {
+        !self.liveness.has_older_peer() && !mutated!(PermissionsOutliveIds)
+    }
+
+    /// Whether there are stale grants that the primary may remove now.
     fn can_remove_stale_grants(&self) -> bool {
-        !self.stale_grants.is_empty()
-            && !self.liveness.has_older_peer()
-            && !mutated!(PermissionsOutliveIds)
+        !self.stale_grants.is_empty() && self.may_remove_grants()
+    }
+
+    /// Returns the grants that must be removed before this request takes the next id.
+    fn inherited_grants(&self, submission: &Submission) -> Vec<Grant> {
+        if !self.may_remove_grants() {
+            return Vec::new();
+        }
+        let operation = submission.header().operation();
+        stale_grants::inherited(self.state(), operation, submission.request.body())
+    }
+
+    /// Whether a creation may take an id that a grant names. Its id is unknown while an op in
+    /// flight takes one, or gives the name of its stream to another.
+    fn may_inherit_grants(&self, submission: &Submission) -> bool {
+        use Operation::{CreateStream, CreateTopic, CreateTopicWithAssignments, UpdateStream};
+        let moves_ids = |it| {
+            matches!(
+                it,
+                CreateStream | CreateTopic | CreateTopicWithAssignments | UpdateStream
+            )
+        };
+        if self.is_in_flight(moves_ids) {
+            self.may_remove_grants() && !stale_grants::dangling(self.state()).is_empty()
+        } else {
+            !self.inherited_grants(submission).is_empty()
+        }
     }
 
     /// Applies the rules of the module comment to one request.
@@ -99,12 +128,13 @@ impl MetadataPlane {
         let creates = matches!(operation, O::CreateStream | O::CreateTopic);
         let is_ahead = |other| match other {
             O::UpdateUser | O::DeleteUser => true,
-            O::DeleteStream | O::DeleteTopic => creates,
-            O::UpdatePermissions => changes_permissions(operation),
+            O::DeleteStream | O::DeleteTopic | O::CreateUser => creates,
+            O::UpdatePermissions => creates || changes_permissions(operation),
             _ => false,
         };
         (creates || changes_permissions(operation)) && self.can_remove_stale_grants()
             || self.is_in_flight(is_ahead)
+            || creates && self.may_inherit_grants(submission)
             || submission.expected.created_at.is_some()
                 && self.is_in_flight(preconditions::may_rebind_names)
             || (fixed_partitions::resizes(operation)
@@ -186,6 +216,9 @@ impl MetadataPlane {
         if !self.replica.is_caught_up_primary() {
             return;
         }
+        if let Some(first) = self.queued_requests.front() {
+            self.stale_grants.mark(self.inherited_grants(first));
+        }
         self.remove_stale_grants();
         while self
             .queued_requests
@@ -257,7 +290,7 @@ impl MetadataPlane {
                     user,
                     stream,
                     topic,
-                    "removing a permission for a deleted stream or topic"
+                    "removing a permission for a stream or topic that does not exist"
                 );
             }
         }
@@ -294,9 +327,15 @@ impl MetadataPlane {
         let is_outdated = session.is_some_and(|session| {
             expected.is_outdated(&self.state_machine.state, session.user_id, request.body())
         });
+        // Clients of protocol 0.11 expect a grant for a missing id to be accepted.
+        let missing = session.filter(|it| v12::is_key(it.client)).and_then(|it| {
+            let (state, operation) = (self.state(), header.operation());
+            state.missing_grant_target(it.user_id, operation, request.body())
+        });
         let commit = self.commit_min();
         let refusal = |status| fixed_partitions::refusal(status, token, &header, commit);
-        match replaced.or_else(|| self.last_manager_error(&header, request.body())) {
+        let error = replaced.or_else(|| self.last_manager_error(&header, request.body()));
+        match error.or(missing) {
             Some(code) => self.refuse(token, &header, code, out),
             None if is_fixed => out.push(refusal(PARTITION_RESIZE_DISABLED)),
             // Protocol 0.12 uses this status for a topic whose partitions are not as expected.

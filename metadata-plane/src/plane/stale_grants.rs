@@ -1,10 +1,10 @@
-//! Tracks stale grants: entries of a user's permissions for a stream or topic that has been
-//! deleted.
+//! Tracks stale grants: entries of a user's permissions for a stream or topic that does not exist.
 //!
 //! Ids are reused, and a deletion does not change permissions, so such an entry would apply to the
 //! next stream or topic with that id. Every replica therefore marks the entries that a deletion
 //! leaves behind. The primary removes them with ordinary `UpdatePermissions` ops before it reuses
-//! the id. An entry that was granted before its id exists is not marked.
+//! the id. Clients of protocol 0.11 may also grant an id before it exists, and expect to see that
+//! entry. So the primary marks it only when a creation is about to take the id.
 //!
 //! An entry *dangles* if its stream or topic does not exist. To *mark* it is to add it to the set
 //! of stale grants.
@@ -18,6 +18,7 @@ use biplane_wire::{
 };
 
 use crate::state::MetadataState;
+use crate::state::ids::lowest_free;
 use crate::state::users::ROOT_USER_ID;
 
 /// An entry of a user's permissions: for a stream, or for a topic in it.
@@ -29,7 +30,7 @@ pub(super) struct Grant {
 }
 
 /// Returns the entries whose stream or topic does not exist.
-fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
+pub(super) fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
     let mut found = BTreeSet::new();
     // Root is skipped, because its permissions cannot be changed.
     for (&user, record) in state.users().by_id().range(ROOT_USER_ID + 1..) {
@@ -48,6 +49,25 @@ fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
         }
     }
     found
+}
+
+/// Returns the entries that would apply to the stream or topic of this request, if it were created
+/// next. Any other request has none.
+pub(super) fn inherited(state: &MetadataState, operation: Operation, body: &[u8]) -> Vec<Grant> {
+    let streams = state.streams();
+    let next = match operation {
+        Operation::CreateStream => Some((lowest_free(streams.by_id()), None)),
+        Operation::CreateTopic => Identifier::decode(body)
+            .ok()
+            .and_then(|it| streams.stream(&it))
+            .map(|it| (it.id, Some(lowest_free(it.topics())))),
+        _ => None,
+    };
+    let of_id = |id| {
+        let all = dangling(state).into_iter();
+        all.filter(|it| (it.stream, it.topic) == id).collect()
+    };
+    next.map_or_else(Vec::new, of_id)
 }
 
 /// The permission entries that must be removed.
@@ -72,6 +92,10 @@ impl StaleGrants {
 
     pub(super) fn is_empty(&self) -> bool {
         self.stale.is_empty()
+    }
+
+    pub(super) fn mark(&mut self, grants: Vec<Grant>) {
+        self.stale.extend(grants);
     }
 
     /// Before a deletion, records the entries that already dangle, so that `after_apply` does not

@@ -3,12 +3,13 @@
 //! enters the log and all replicas store the same hash (protocol specification, chapter 05, section
 //! 5.3).
 
-use biplane_wire::ErrorCode;
 use biplane_wire::request::{
-    ChangePassword, CreateUser, UpdatePermissions, UpdateUser, UserRequest,
+    ChangePassword, CreateUser, MetadataBody, UpdatePermissions, UpdateUser, UserRequest,
 };
+use biplane_wire::{Codec, ErrorCode, Operation};
 
 use super::ids::lowest_free;
+use super::permissions::Action;
 use super::users::{ROOT_USER_ID, User, UserStatus};
 use super::{Applied, MetadataState, replies};
 use crate::options::{OptionsMap, check_value_widths};
@@ -24,18 +25,66 @@ fn check_username(username: &str) -> Result<(), ErrorCode> {
     }
 }
 
+/// Whether `flags` are a new entry, or set a flag that `old` does not. Each flag encodes as 0 or 1.
+fn adds<'a, T: Codec<'a>>(flags: &T, old: Option<&T>) -> bool {
+    old.is_none_or(|old| std::iter::zip(flags.encode(), old.encode()).any(|(new, old)| new > old))
+}
+
 impl MetadataState {
-    pub(super) fn create_user(
-        &mut self,
-        body: &CreateUser<'_>,
-        now: u64,
-    ) -> Result<Applied, ErrorCode> {
+    /// Returns the error for a request that adds a right on a missing stream or topic, unless the
+    /// op would fail for another reason. Applying an op does not check this, because old logs and
+    /// other releases accept such rights.
+    pub(crate) fn missing_grant_target(
+        &self,
+        user_id: u32,
+        operation: Operation,
+        body: &[u8],
+    ) -> Option<ErrorCode> {
+        let (wanted, old) = match MetadataBody::decode(operation, body).ok()? {
+            MetadataBody::CreateUser(it) => {
+                self.check_new_user(&it).ok()?;
+                (it.permissions, None)
+            }
+            MetadataBody::UpdatePermissions(it) => {
+                let user = self.users.user(&it.user);
+                let user = user.filter(|user| user.id != ROOT_USER_ID)?;
+                (it.permissions, user.permissions.as_ref())
+            }
+            _ => return None,
+        };
+        self.authorize(user_id, Action::ManageUsers).ok()?;
+        let wanted = wanted.0?.to_permissions();
+        wanted.streams.iter().find_map(|(id, entry)| {
+            let old = old.and_then(|it| it.streams.get(id));
+            let mut added = entry
+                .topics
+                .iter()
+                .filter(|(id, flags)| adds(*flags, old.and_then(|it| it.topics.get(id))));
+            match self.streams.by_id().get(id) {
+                Some(stream) => added
+                    .any(|(id, _)| !stream.topics().contains_key(id))
+                    .then_some(ErrorCode::TopicIdNotFound),
+                None => (adds(&entry.flags, old.map(|it| &it.flags)) || added.next().is_some())
+                    .then_some(ErrorCode::StreamIdNotFound),
+            }
+        })
+    }
+
+    fn check_new_user(&self, body: &CreateUser<'_>) -> Result<(), ErrorCode> {
         check_username(body.username.as_str())?;
         if self.users.names.contains_key(body.username.as_str()) {
             return Err(ErrorCode::UserAlreadyExists);
         }
         // An option value of a fixed-width kind, such as an integer, must have that width.
-        check_value_widths(&body.options)?;
+        check_value_widths(&body.options)
+    }
+
+    pub(super) fn create_user(
+        &mut self,
+        body: &CreateUser<'_>,
+        now: u64,
+    ) -> Result<Applied, ErrorCode> {
+        self.check_new_user(body)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();
         options.overlay(&body.options, true);

@@ -39,7 +39,7 @@ fn assert_guest_gets(site: &mut Site, status: u16, target: &str) {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
+fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_never_holds() {
     let mut site = Site::with_topics(3);
     site.create_user("guest", |_| false);
     let create = |site: &mut Site, name| {
@@ -54,7 +54,8 @@ fn a_right_ends_with_its_stream_or_topic_and_one_that_came_first_holds() {
     assert_eq!(create(&mut site, "payroll"), 1);
     assert_guest_gets(&mut site, 403, "/streams/payroll");
     assert_eq!(create(&mut site, "planned"), 2);
-    assert_guest_gets(&mut site, 200, "/streams/planned");
+    assert_guest_gets(&mut site, 403, "/streams/planned");
+    grant(&mut site, &[(0, Some(1)), (2, None)]);
 
     let topic = format!("/streams/{STREAM}/topics/{}", TOPICS[1]);
     assert_guest_gets(&mut site, 200, &topic);

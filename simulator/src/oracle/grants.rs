@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use biplane_metadata_plane::state::users::UserStatus;
 use biplane_metadata_plane::state::{MetadataState, Prepared};
-use biplane_wire::request::UpdatePermissions;
-use biplane_wire::{ClientId, Codec as _, GroupId, Operation, PrepareHeader};
+use biplane_wire::{ClientId, GroupId, Operation, PrepareHeader};
 
 use super::committed::Committed;
 use super::{GroupKey, Violation};
@@ -33,9 +32,8 @@ fn exists(state: &MetadataState, (_, stream, topic): Entry) -> bool {
 pub(crate) fn check(committed: &Committed) -> Result<(), Violation> {
     let key = GroupKey::METADATA;
     let mut state = MetadataState::with_root(crate::planes::ROOT, "");
-    // The entries whose stream or topic has existed since they were granted, and those of them
-    // whose stream or topic was then deleted.
-    let (mut used, mut outlived) = (BTreeSet::new(), BTreeSet::new());
+    // The entries whose stream or topic did not exist after the previous op.
+    let mut dangling = Vec::new();
     let mut before = BTreeSet::new();
     for prepare in committed.canon(key).into_iter().flat_map(|it| it.iter()) {
         let header = prepare.header::<PrepareHeader>();
@@ -62,29 +60,19 @@ pub(crate) fn check(committed: &Committed) -> Result<(), Violation> {
             return Ok(());
         };
         let now = entries(&state);
-        let mut regranted = None;
-        if operation == Operation::UpdatePermissions && applied.code() == 0 {
-            let update = UpdatePermissions::decode(body).expect("it was applied");
-            regranted = state
-                .users()
-                .user(&update.user)
-                .map(|it| it.id)
-                .filter(|_| client != ClientId(0));
-            if client == ClientId(0) && !now.is_subset(&before) {
+        if operation == Operation::UpdatePermissions && applied.code() == 0 && client == ClientId(0)
+        {
+            if !now.is_subset(&before) {
                 return fails("removes a grant, and adds another");
             }
-            if client == ClientId(0) && before.difference(&now).any(|it| exists(&state, *it)) {
+            if before.difference(&now).any(|it| exists(&state, *it)) {
                 return fails("removes a grant whose stream or topic exists");
             }
         }
-        let stays = |it: &Entry| now.contains(it) && Some(it.0) != regranted;
-        used.retain(stays);
-        outlived.retain(stays);
-        if let Some(entry) = outlived.iter().find(|it| exists(&state, **it)) {
+        if let Some(entry) = dangling.iter().find(|it| exists(&state, **it)) {
             return fails(&format!("creates what the old grant {entry:?} names"));
         }
-        outlived.extend(used.iter().filter(|it| !exists(&state, **it)));
-        used.extend(now.iter().filter(|it| exists(&state, **it)));
+        dangling = Vec::from_iter(now.iter().copied().filter(|it| !exists(&state, *it)));
         before = now;
     }
     Ok(())
