@@ -7,6 +7,7 @@
 //! segments has its first offset in place of that number.
 
 pub mod ambiguity;
+pub mod members;
 
 use biplane_metadata_plane::Expected;
 use biplane_wire::Operation;

@@ -189,6 +189,44 @@ async fn a_purge_and_a_deletion_name_the_live_members() {
 }
 
 #[test]
+fn a_deletion_over_http_needs_consent_while_a_group_has_members() {
+    let site = Site::start(1);
+    site.run("topic create s idle");
+    site.run("topic create s t");
+    let _member = Background::start(&mut site.command("consume s t --group g --follow"));
+    wait_until("the group", LIMIT, || {
+        let described = site.output("group describe s t g");
+        ensure(described.status.success(), "it is missing".to_owned())
+    });
+    wait_for_members(&site, 1);
+    let manager = site.secret("user create team --manage s --with-token");
+    let reader = site.secret("user create app --consume s/t --with-token");
+    let delete =
+        |token: &str, path: &str| site.call(0, token, &format!("DELETE {path}"), &json!(null));
+    for path in ["/streams/s/topics/t", "/streams/0?allow_members=false"] {
+        for (token, who) in [(site.token(), "(client 0x"), (&manager, "(member 0")] {
+            let answer = delete(token, path);
+            assert_eq!(answer.status, 409, "{}", answer.text());
+            let error = answer.json();
+            assert_eq!(error["code"], "group_has_members");
+            assert_eq!(error["field"], "allow_members");
+            let reason = error["reason"].as_str().unwrap();
+            let is_named = reason.contains(who) && reason.contains(r#"group "g" of topic "t""#);
+            assert!(is_named, "{reason}");
+        }
+        assert_eq!(delete(&reader, path).status, 403);
+    }
+    for (path, status) in [
+        ("/streams/s/topics/t?created_at=1", 404),
+        ("/streams/s/topics/t?allow_members=yes", 400),
+        ("/streams/s/topics/idle", 204),
+        ("/streams/s/topics/t?allow_members=true", 204),
+    ] {
+        assert_eq!(delete(site.token(), path).status, status, "{path}");
+    }
+}
+
+#[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_deletion_is_refused_while_a_group_has_members() {
     let site = Site::start(1);

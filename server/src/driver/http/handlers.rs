@@ -79,6 +79,8 @@ impl Web {
             _ => bulk::leave_loop_for(call.body.len()).await,
         }
         self.refuse_ambiguous_deletion(endpoint, call).await?;
+        self.refuse_deletion_with_members(endpoint, call, caller)
+            .await?;
         let commit = |request| self.commit(call, caller, request);
         match endpoint {
             E::Status => self.status(caller).await,

@@ -12,6 +12,7 @@ use crate::core::audit::requests::Names;
 use crate::core::audit::{AuditEvent, AuditResult};
 use crate::core::monitor::usage::UsageQuery;
 use crate::core::monitor::{OperatorWarning, Planes};
+use crate::core::write_preconditions::members;
 use crate::core::{Identified, Input, Steering, may_read_servers, send_target, user_of};
 use crate::driver::net::tls;
 use crate::driver::observe;
@@ -149,6 +150,18 @@ impl Node {
             }
             Question::Ambiguity(path, answer) => {
                 let _ = answer.try_send(Ok(path.ambiguity(metadata.state())));
+            }
+            Question::BlockingMembers {
+                account,
+                path,
+                created_at,
+                answer,
+            } => {
+                let path = Vec::from_iter(path.iter().filter_map(OwnedIdentifier::get));
+                let user = user_of(metadata, account).ok();
+                let found =
+                    user.and_then(|it| members::describe(metadata, it.id, &path, created_at));
+                let _ = answer.try_send(Ok(found));
             }
             Question::Contexts {
                 stream,

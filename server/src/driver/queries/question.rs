@@ -115,6 +115,13 @@ pub(crate) enum Question {
         DeletionPath,
         Sender<Result<Option<(&'static str, String)>, ErrorCode>>,
     ),
+    /// Which group members keep this account from deleting the stream or topic of `path`?
+    BlockingMembers {
+        account: Account,
+        path: Vec<OwnedIdentifier>,
+        created_at: Option<u64>,
+        answer: Sender<Result<Option<String>, ErrorCode>>,
+    },
     /// The contexts of a topic's partitions, or of `only` one.
     Contexts {
         stream: OwnedIdentifier,

@@ -24,6 +24,16 @@ pub(super) struct MemberCheck {
 }
 
 impl MemberCheck {
+    /// Deletes the stream or topic whose record is `seen`. The node checks for members too.
+    pub(super) fn delete(&self, cluster: &Cluster, seen: &Value, path: &str) -> Outcome<()> {
+        let query = if self.allow_members {
+            "?allow_members=true"
+        } else {
+            ""
+        };
+        cluster.delete(seen, &format!("{path}{query}"))
+    }
+
     /// Succeeds if `topics` may be deleted, and `consent` succeeds.
     pub(super) fn require(
         &self,

@@ -58,7 +58,8 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let records = Vec::from_iter(items(&stream["topics"]));
     let consent = || args.consent.require_for(&cluster, &path, &stream, &action);
     args.members.require(&cluster, &target, &records, consent)?;
-    cluster.delete(&stream, &format!("/streams/{}", stream["id"]))?;
+    let by_id = format!("/streams/{}", stream["id"]);
+    args.members.delete(&cluster, &stream, &by_id)?;
     let json = json!({ "stream": name, "deleted": true });
     args.common.show(&json, || {
         format!("Deleted stream {name:?} with {topics} and {messages}.")

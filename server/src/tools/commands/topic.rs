@@ -418,7 +418,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let consent = || args.consent.require_for(&cluster, &path, &topic, &action);
     args.members
         .require(&cluster, &topic_address.stream, &[&topic], consent)?;
-    let deleted = cluster.delete(&topic, &path);
+    let deleted = args.members.delete(&cluster, &topic, &path);
     deleted.map_err(|error| topic_address.explain(error, "manage"))?;
     let json =
         json!({ "stream": topic_address.stream.word(), "topic": topic["name"], "deleted": true });

@@ -1,9 +1,11 @@
-//! Refuses a deletion or purge whose path could mean two objects (chapter 08 section 1).
+//! Refuses a deletion or purge whose path could mean two objects (chapter 08 section 1), and the
+//! deletion of a topic or stream while one of its consumer groups has members.
 
 use crate::core::write_preconditions::ambiguity::DeletionPath;
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
-use crate::driver::http::call::Call;
+use crate::driver::http::ask::owned;
+use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::route::Endpoint;
 use crate::driver::queries::question::Question;
 
@@ -47,5 +49,36 @@ impl Web {
         let rule = "must be in the query, with the value that the topic of the path has, or else \
                     its stream or user. A number in a path is always an id";
         Err(Answer::transport(409, "ambiguous_number", &reason).about("created_at", rule))
+    }
+
+    pub(super) async fn refuse_deletion_with_members(
+        &self,
+        endpoint: Endpoint,
+        call: &Call,
+        caller: &Caller,
+    ) -> Result<(), Answer> {
+        if !matches!(endpoint, Endpoint::DeleteStream | Endpoint::DeleteTopic)
+            || call.head.query_parsed("allow_members")? == Some(true)
+        {
+            return Ok(());
+        }
+        let words = (0..call.parameters.len()).map(|index| call.identifier(index));
+        let path = words
+            .map(|word| word.map(owned))
+            .collect::<Result<_, _>>()?;
+        let created_at = call.head.created_at()?;
+        let question = |answer| Question::BlockingMembers {
+            account: caller.account,
+            path,
+            created_at,
+            answer,
+        };
+        let Some(members) = self.ask(question).await? else {
+            return Ok(());
+        };
+        let reason = format!("Stop the group members first ({members})");
+        let rule = "must be true to delete in spite of them. They may then skip the first \
+                    messages of a new topic with the same name";
+        Err(Answer::transport(409, "group_has_members", &reason).about("allow_members", rule))
     }
 }
