@@ -186,9 +186,11 @@ fn start(layout: &Layout, id: u8, events: &Sender<Event>) -> std::io::Result<Chi
         .open(layout.log_file(id))?;
     let mut command = Command::new(std::env::current_exe()?);
     // `dev` alone configures the nodes, so the shell's variables for other servers are not passed
-    // on.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_configuration(name)) {
-        command.env_remove(name);
+    // on. Only the list of origins is, without which no page behind a proxy could log in.
+    for (name, _) in std::env::vars_os() {
+        if is_configuration(&name) && name != "IGGY_HTTP_CORS_ALLOWED_ORIGINS" {
+            command.env_remove(name);
+        }
     }
     let mut process = command
         .env("IGGY_ENV_PATH", "/dev/null")

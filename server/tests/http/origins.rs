@@ -1,10 +1,12 @@
 //! Which web pages may read the answers of a node, or open a WebSocket to it.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 use crate::support::deployment::{Deployment, LIMIT, Listener, Setup};
-use crate::support::web::{WebRequest, send};
+use crate::support::dev_cluster::DevCluster;
+use crate::support::ports::HeldPorts;
+use crate::support::web::{WebRequest, raw, send};
 
 /// Whether a page of `origin` may use HTTP, and WebSocket.
 fn admits(node: &Deployment, origin: &str) -> [bool; 2] {
@@ -15,8 +17,15 @@ fn admits(node: &Deployment, origin: &str) -> [bool; 2] {
     let answer = send(node.ports(0).http.address, &request).unwrap();
 
     let address = node.ports(0).websocket.address;
+    [
+        answer.header("access-control-allow-origin").is_some(),
+        upgrades(address, &address.to_string(), origin),
+    ]
+}
+
+fn upgrades(address: SocketAddr, host: &str, origin: &str) -> bool {
     let upgrade = format!(
-        "GET / HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+        "GET / HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
          sec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
          origin: {origin}\r\n\r\n"
     );
@@ -25,10 +34,41 @@ fn admits(node: &Deployment, origin: &str) -> [bool; 2] {
     socket.write_all(upgrade.as_bytes()).unwrap();
     let mut status = [0; 12];
     socket.read_exact(&mut status).unwrap();
-    [
-        answer.header("access-control-allow-origin").is_some(),
-        status.ends_with(b"101"),
-    ]
+    status.ends_with(b"101")
+}
+
+#[test]
+fn a_page_that_resolves_to_biplane_dev_cannot_log_in() {
+    let folder = tempfile::tempdir().unwrap();
+    let base = HeldPorts::shaped(&[0, 100, 200, 300, 1_000]).ports[0];
+    let listed = ("IGGY_HTTP_CORS_ALLOWED_ORIGINS", "[https://proxy.example]");
+    let mut dev = DevCluster::start_with(1, base, folder.path(), listed);
+    dev.ready();
+    let [websocket, http] = [100, 200].map(|it| SocketAddr::from(([127, 0, 0, 1], base + it)));
+    for (origin, is_admitted) in [
+        ("http://page.example:8290", false),
+        ("http://localhost.page.example", false),
+        ("http://127.0.0.1.page.example:80", false),
+        ("null", false),
+        ("http://localhost:5173", true),
+        ("http://127.0.0.1", true),
+        ("http://[::1]", true),
+        ("https://[::1]:1", true),
+        ("https://proxy.example", true),
+    ] {
+        let host = origin.rsplit('/').next().unwrap();
+        let body = r#"{"username":"iggy","password":"iggy"}"#;
+        let login = format!(
+            "POST /users/login HTTP/1.1\r\nhost: {host}\r\norigin: {origin}\r\n\
+             connection: close\r\ncontent-type: application/json\r\n\
+             content-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let status = raw(http, login.as_bytes()).unwrap().status;
+        assert_eq!(status, if is_admitted { 200 } else { 403 }, "{origin}");
+        assert_eq!(upgrades(websocket, host, origin), is_admitted, "{origin}");
+    }
+    dev.stop("-TERM");
 }
 
 #[test]

@@ -76,6 +76,13 @@ impl DevCluster {
         Self::spawn(command(nodes, base_port, data), data)
     }
 
+    /// With one variable of the shell.
+    pub(crate) fn start_with(nodes: u8, base_port: u16, data: &Path, set: (&str, &str)) -> Self {
+        let mut command = command(nodes, base_port, data);
+        command.env(set.0, set.1);
+        Self::spawn(command, data)
+    }
+
     /// With TLS everywhere.
     pub(crate) fn start_tls(nodes: u8, base_port: u16, data: &Path) -> Self {
         let mut command = command(nodes, base_port, data);

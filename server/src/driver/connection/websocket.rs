@@ -28,7 +28,7 @@ use tracing::debug;
 use crate::config::{ConfigSize, WebSocket};
 use crate::core::ClientFrame;
 use crate::driver::limits::{Counts, count};
-use crate::driver::net::origins::Origins;
+use crate::driver::net::origins::{self, Origins};
 use crate::driver::net::stream::{Reader, Writer};
 use crate::driver::net::vectored::Slices;
 
@@ -123,14 +123,13 @@ impl Callback for OriginCheck<'_> {
         };
         // Clients outside a browser send no origin, or the address that they dial.
         let is_allowed = header("origin").is_none_or(|origin| {
-            let authority = origin.split_once("://").map_or(origin, |(_, rest)| rest);
-            self.0.allow(origin) || header("host") == Some(authority.trim_end_matches('/'))
+            let is_dialed = header("host") == Some(origins::authority(origin));
+            self.0.allow(origin) || is_dialed && !self.0.refuse(origin)
         });
         if is_allowed {
             return Ok(response);
         }
-        let reason = "This origin is not in http.cors.allowed_origins";
-        let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
+        let mut refusal = ErrorResponse::new(Some(origins::REFUSAL.to_owned()));
         *refusal.status_mut() = StatusCode::FORBIDDEN;
         Err(refusal)
     }

@@ -3,7 +3,17 @@
 use super::answer::Answer;
 use super::call::Head;
 use crate::config::HttpCors;
-use crate::driver::net::origins::Origins;
+use crate::driver::net::origins::{Origins, REFUSAL};
+
+/// Refuses the request of a page that CORS would not stop.
+pub(super) fn check_origin(origins: &Origins, head: &Head) -> Result<(), Answer> {
+    match &head.origin {
+        Some(origin) if origins.refuse(origin) => {
+            Err(Answer::transport(403, "foreign_origin", REFUSAL))
+        }
+        _ => Ok(()),
+    }
+}
 
 /// The answer to a preflight, which needs no token; `None` for any other request.
 pub(super) fn preflight(policy: &HttpCors, origins: &Origins, head: &Head) -> Option<Answer> {

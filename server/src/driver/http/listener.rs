@@ -491,6 +491,7 @@ impl Web {
 
     /// Finds the route and authenticates the caller, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
+        cors::check_origin(&self.origins, head)?;
         if let Some(answer) = cors::preflight(&self.config.cors, &self.origins, head) {
             return Err(answer);
         }

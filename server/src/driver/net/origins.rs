@@ -3,11 +3,20 @@
 
 use crate::config::{Config, Identity, is_loopback};
 
+/// The `cluster.name` of `biplane dev`. A node knows by it that root's password is well known, also
+/// if it is restarted by hand.
+pub(crate) const DEV_CLUSTER: &str = "biplane-dev";
+/// The reason that a refused page is given.
+pub(crate) const REFUSAL: &str = "This origin is not in http.cors.allowed_origins";
+
 const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 
 /// The origins of the cluster's own pages, and those of `http.cors.allowed_origins`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Origins(Vec<String>);
+pub(crate) struct Origins {
+    listed: Vec<String>,
+    is_dev: bool,
+}
 
 impl Origins {
     pub(crate) fn of(config: &Config, identity: &Identity) -> Self {
@@ -34,14 +43,38 @@ impl Origins {
                 _ => format!("{scheme}://{}{port}", host.to_ascii_lowercase()),
             }));
         }
-        Self(origins)
+        Self {
+            listed: origins,
+            is_dev: config.cluster.name == DEV_CLUSTER,
+        }
     }
 
     pub(crate) fn allow_all(&self) -> bool {
-        self.0.first().is_some_and(|it| it == "*")
+        self.listed.first().is_some_and(|it| it == "*")
     }
 
     pub(crate) fn allow(&self, origin: &str) -> bool {
-        self.allow_all() || self.0.iter().any(|it| it == origin)
+        self.allow_all()
+            || self.listed.iter().any(|it| it == origin)
+            || self.is_dev && has_loopback_host(origin)
     }
+
+    /// Whether a request is refused even if its `Host` names the same site. A page can make its own
+    /// name resolve to the node (DNS rebinding), and would log in to `biplane dev` as root.
+    pub(crate) fn refuse(&self, origin: &str) -> bool {
+        self.is_dev && !self.allow(origin)
+    }
+}
+
+fn has_loopback_host(origin: &str) -> bool {
+    let authority = authority(origin);
+    let with_port = authority.rsplit_once(':');
+    let with_port = with_port.filter(|(_, port)| port.parse::<u16>().is_ok());
+    is_loopback(with_port.map_or(authority, |(host, _)| host))
+}
+
+/// The host and port of an origin.
+pub(crate) fn authority(origin: &str) -> &str {
+    let rest = origin.split_once("://").map_or(origin, |(_, rest)| rest);
+    rest.trim_end_matches('/')
 }

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::driver::net::origins::DEV_CLUSTER;
 use crate::tools::dev::options::DevArgs;
 use crate::tools::files::{self, Lock};
 
@@ -185,7 +186,7 @@ impl Layout {
              [http]\naddress = \"{}\"\n\n[quic]\naddress = \"{}\"\n\n\
              # The supervisor keeps what a node writes to standard error.\n\
              [logging]\nfile_enabled = false\n\n\
-             [cluster]\nenabled = {enabled}\nname = \"biplane-dev\"\n\
+             [cluster]\nenabled = {enabled}\nname = \"{DEV_CLUSTER}\"\n\
              heartbeat_timeout = \"{}ms\"\n",
             self.address(0, CLIENT),
             self.address(0, WEBSOCKET),
