@@ -11,8 +11,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::backup::site::succeeds;
-use crate::support::deployment::LIMIT;
-use crate::support::ports;
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::{ensure, ports, wait_until};
 
 /// A folder with a configuration and perhaps the data of a node that has run.
 struct Scene {
@@ -332,6 +332,36 @@ fn damage(path: &Path) {
 }
 
 #[test]
+fn a_folder_takes_a_corrected_identity_until_it_has_been_in_a_cluster() {
+    let mut cluster = Deployment::new(Setup::new(3));
+    // Each folder is first started alone as node 0, and the last one in another cluster too.
+    for node in [2, 1, 0] {
+        cluster.start_adjusted(0, |command| {
+            command.envs((node == 0).then_some(("IGGY_CLUSTER_NAME", "mistyped")));
+        });
+        let superblock = cluster.data(0).join("metadata/superblock.a");
+        wait_until("the superblock", LIMIT, || {
+            ensure(superblock.exists(), "it is missing")
+        });
+        if node == 1 {
+            cluster.stop(&[0]);
+        } else {
+            cluster.kill(&[0]);
+        }
+        fs::rename(cluster.data(0), cluster.data(node)).expect("the folder moves");
+    }
+    cluster.start_all();
+    cluster.wait_all_ready();
+
+    cluster.stop(&[1, 2]);
+    fs::remove_dir_all(cluster.data(2)).expect("the folder");
+    fs::rename(cluster.data(1), cluster.data(2)).expect("the folder moves");
+    cluster.start(2);
+    assert_eq!(cluster.wait_exit(2).code(), Some(1));
+    assert!(cluster.log(2).contains("belongs to replica 1"));
+}
+
+#[test]
 fn data_that_is_damaged_or_of_another_node() {
     let config = clustered("c", &format!("shared_secret = \"{SECRET}\""));
     let run = || {
@@ -348,6 +378,8 @@ fn data_that_is_damaged_or_of_another_node() {
     assert_end("a superblock", &output, &["superblock"], &replace);
 
     let scene = run();
+    // A node removes this mark when it has joined its cluster.
+    fs::remove_file(scene.path("data/metadata/recovering")).expect("the mark");
     let output = scene.fails(&member("1"));
     let foreign = ["another node", "--replica-id"];
     assert_end(

@@ -17,6 +17,7 @@ pub mod migrate;
 pub mod operator_commands;
 mod salvage;
 mod shared_commits;
+mod unused_folder;
 
 use std::io;
 
@@ -61,6 +62,7 @@ impl Core {
         sync_after_unclean_stop(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         migrate::run(folder)?;
+        unused_folder::forget_identity(folder, &setup.metadata)?;
         let nodes = setup.metadata.replica_count;
         let is_new = !has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some();
         if nodes > 1 && is_new {
