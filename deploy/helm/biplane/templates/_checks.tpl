@@ -74,7 +74,7 @@
 
 {{/* Takes the values. These rules are not in the schema, whose errors print the value. */}}
 {{- define "biplane.checkSecretForms" -}}
-{{- $shared := list "at least 32 characters, not all of them digits" "^.{32,}$" "[^0-9]" }}
+{{- $shared := list "at least 32 characters" "^.{32,}$" }}
 {{- $key := list "the base64 of 32 bytes, as `openssl rand -base64 32` prints it" "^[A-Za-z0-9+/]{43}=$" }}
 {{- $fingerprint := list "a key's fingerprint, as `biplane status` prints it" "^[0-9a-f]{64}$" }}
 {{- range $name, $rule := dict

@@ -1,8 +1,4 @@
 //! Environment variables as values of keys (chapter 09 section 2).
-//!
-//! A variable's type is inferred from its text, and not from its key: a text that parses as a
-//! number is a number, and is refused where a string is required. Apache Iggy reads variables in
-//! this way, so one launcher works for both servers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +12,7 @@ use super::near_miss;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
 use super::secrets;
-use super::typing::typed;
+use super::typing::{typed, typed_as};
 use super::variables::{Variables, is_exempt};
 use super::warning::Warning;
 
@@ -59,13 +55,13 @@ pub(super) fn overlay(
         if is_exempt(name) {
             continue;
         }
-        let Some((path, _)) = key_of(name) else {
+        let Some((path, kind)) = key_of(name) else {
             if !is_of_service(name, text) {
                 unknown.push((name, text));
             }
             continue;
         };
-        let value = typed(text);
+        let value = typed_as(kind, text);
         problems
             .places
             .insert(path.clone(), Place::Variable(name.to_owned()));

@@ -215,9 +215,6 @@ fn first_near_miss(path: &str, value: &Value) -> Option<(String, &'static str)> 
 fn read(key: &Key, value: &mut Value, from_variable: bool) -> Result<(), String> {
     let string = |what: &str| format!("must be a string{what}");
     match key.kind {
-        Kind::Secret if from_variable && value.as_str().is_none() => {
-            Err("reads as a list, a number or a boolean, which no secret may be".to_owned())
-        }
         Kind::Text | Kind::Secret => value.as_str().map(drop).ok_or_else(|| string("")),
         Kind::Flag => match value {
             Value::Boolean(_) => Ok(()),

@@ -1,19 +1,22 @@
-//! The type of a variable's text, which is found before its key is known.
+//! The type of a variable's text.
 
 use toml::Value;
 
-/// A text as the original server types it.
+use super::schema::Kind;
+
+/// A text as the value of a key of this kind. A key for text takes `2027` or `true` as written.
+pub(super) fn typed_as(kind: Kind, text: &str) -> Value {
+    match (kind, list(text)) {
+        (Kind::Text | Kind::Secret, _) => text.into(),
+        (Kind::Texts | Kind::Secrets, Some(elements)) => elements.into(),
+        _ => typed(text),
+    }
+}
+
+/// A text with the type that it looks like, as Apache Iggy reads every variable.
 pub(super) fn typed(text: &str) -> Value {
-    if let Some(inner) = text
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'))
-    {
-        return Value::Array(
-            elements(inner)
-                .iter()
-                .map(|element| typed(element))
-                .collect(),
-        );
+    if let Some(elements) = list(text) {
+        return Value::Array(elements.iter().map(|element| typed(element)).collect());
     }
     if text.eq_ignore_ascii_case("true") {
         return Value::Boolean(true);
@@ -31,8 +34,9 @@ pub(super) fn typed(text: &str) -> Value {
     }
 }
 
-/// Splits at the commas outside double quotes.
-fn elements(inner: &str) -> Vec<String> {
+/// Splits a text in square brackets at the commas outside double quotes.
+fn list(text: &str) -> Option<Vec<String>> {
+    let inner = text.strip_prefix('[')?.strip_suffix(']')?;
     let mut elements = Vec::new();
     let mut current = String::new();
     let mut quoted = false;
@@ -56,7 +60,7 @@ fn elements(inner: &str) -> Vec<String> {
             .and_then(|rest| rest.strip_suffix('"'));
         inner.unwrap_or(text).to_owned()
     };
-    elements.iter().map(|text| unquote(text)).collect()
+    Some(elements.iter().map(|text| unquote(text)).collect())
 }
 
 #[cfg(test)]

@@ -51,21 +51,33 @@ fn the_environment_wins_over_the_file_and_the_file_over_defaults() {
 }
 
 #[test]
+fn a_variable_for_a_text_key_is_text() {
+    let secret = "01234567890123456789012345678901";
+    for text in ["2027", "007", "true", "1e5", "nan", "[a]"] {
+        let pairs = [
+            ("IGGY_CLUSTER_NAME", text),
+            ("IGGY_PATH", text),
+            ("IGGY_CLUSTER_AUTH_ENABLED", "true"),
+            ("IGGY_CLUSTER_AUTH_SHARED_SECRET", secret),
+            ("IGGY_HTTP_CORS_ALLOWED_HEADERS", "[007, \"true\"]"),
+        ];
+        let checked = checked("", &pairs);
+        assert_eq!(checked.problems, []);
+        let config = checked.config.unwrap();
+        assert_eq!([config.cluster.name, config.path], [text; 2]);
+        assert_eq!(config.cluster.auth.shared_secret.0, secret);
+        assert_eq!(config.http.cors.allowed_headers, ["007", "true"]);
+    }
+}
+
+#[test]
 fn a_text_that_reads_as_something_else_is_refused_and_the_variable_named() {
     let cases = [
-        ("IGGY_CLUSTER_NAME", "1", "cluster.name", "string"),
-        ("IGGY_CLUSTER_NAME", "true", "cluster.name", "string"),
         (
             "IGGY_CLUSTER_SUPERBLOCK_WEDGED_FATAL_TIMEOUT",
             "0",
             "cluster.superblock_wedged_fatal_timeout",
             "string",
-        ),
-        (
-            "IGGY_CLUSTER_AUTH_SHARED_SECRET",
-            "12345678901234567890123456789012",
-            "cluster.auth.shared_secret",
-            "no secret may be",
         ),
         ("IGGY_TCP_ENABLED", "yes", "tcp.enabled", "true or false"),
         (
@@ -88,7 +100,6 @@ fn a_text_that_reads_as_something_else_is_refused_and_the_variable_named() {
         assert_eq!(problem.place, Place::Variable(name.to_owned()));
         assert_eq!(problem.key, key);
         assert!(problem.rule.contains(rule), "{problem}");
-        assert!(!problem.to_string().contains("1234567890"), "{problem}");
     }
     let wedged = ("IGGY_CLUSTER_SUPERBLOCK_WEDGED_FATAL_TIMEOUT", "disabled");
     assert_eq!(checked("", &[wedged]).problems, []);
