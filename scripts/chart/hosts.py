@@ -106,8 +106,9 @@ def shared_host(release: Release) -> None:
 
 
 def rendered_hosts(release: Release) -> None:
-    """A render without the cluster may be an upgrade, so only the value requires separate hosts."""
-    for value, rule in [("", PREFERRED), ("preferred", PREFERRED), ("required", REQUIRED)]:
+    """A render without the cluster may be an upgrade, so it needs the value."""
+    release.refuses("so choose", release.template)
+    for value, rule in [("preferred", PREFERRED), ("required", REQUIRED)]:
         found = re.findall(r"\w+DuringScheduling\w+", release.template(f"separateHosts={value}"))
         expect(found == [rule], f"separateHosts={value} renders {found}")
 

@@ -15,7 +15,7 @@ auth:
   existingSecret: ""
   rootUsername: iggy
   rootPassword: ""
-  # At least 32 characters, not all of them digits.
+  # At least 32 characters.
   sharedSecret: ""
   # A second secret that pods accept during a rotation; docs/kubernetes.md has the steps. In an
   # existing Secret its key is previous-shared-secret.
@@ -189,8 +189,8 @@ tolerations: []
 priorityClassName: ""
 # Whether a host for each pod is `required` or `preferred`. A test cluster with fewer hosts than
 # replicas needs `preferred`. If this is empty, a new release requires them, and an existing one
-# keeps its rule. `helm template` and Argo CD cannot tell the two apart and only prefer them, so set
-# `required` there.
+# keeps its rule. `helm template` and Argo CD cannot tell the two apart, so they render a cluster
+# only with a value.
 separateHosts: ""
 # A podAntiAffinity here replaces the rule of separateHosts.
 affinity: {}

@@ -1,6 +1,7 @@
 {{/*
 Whether separate hosts are "required" or "preferred". Without a value, only a release that is known
-to be new gets the requirement: existing volumes may tie two pods to one host.
+to be new gets the requirement: existing volumes may tie two pods to one host. A render that cannot
+know must be told, since one guess risks a majority of the disks and the other strands a pod.
 */}}
 {{- define "biplane.separateHosts" -}}
 {{- $name := include "biplane.name" . }}
@@ -16,7 +17,13 @@ preferred
 `helm template` and Argo CD find nothing of an existing release either. Only a cluster answers with
 a list, even an empty one, and Helm itself needs the right to list Secrets.
 */}}
-{{- ternary "preferred" "required" (empty (lookup "v1" "Secret" $namespace "")) }}
+{{- if lookup "v1" "Secret" $namespace "" -}}
+required
+{{- else if include "biplane.isClustered" . }}
+{{- fail "`helm template` and Argo CD cannot see where the pods run, so choose: separateHosts=required gives each pod its own host, and is right for a new release. separateHosts=preferred leaves an existing release as it is, but one host may hold a majority of the volumes. See docs/kubernetes.md" }}
+{{- else -}}
+preferred
+{{- end }}
 {{- end }}
 {{- end -}}
 
