@@ -88,7 +88,8 @@ impl Retention {
     }
 
     pub(super) fn wake(&self) -> u64 {
-        if self.has_more_dropped { 0 } else { self.due }
+        let due = if self.has_more_dropped { 0 } else { self.due };
+        due.min(self.remover.wake())
     }
 
     /// Whether a pass is due that would miss something unless the unwritten messages are flushed
@@ -111,6 +112,7 @@ impl Retention {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
+        self.remover.retry(part, cx);
         let elapsed = cx.retention.elapsed_micros().unwrap_or(0);
         part.state.stamp_times.measure(elapsed, &part.segments);
         let is_pass = cx.now >= self.due;

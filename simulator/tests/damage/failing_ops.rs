@@ -9,6 +9,7 @@
 //! `A|B`. `BIPLANE_DISK_LOG=1` prints their logs.
 
 mod fixed_folder;
+mod retention;
 mod script;
 mod trial;
 mod unreadable;

@@ -206,7 +206,7 @@ impl DiskFailures {
         let failure = self.failures.entry(key);
         let failure = failure.or_insert_with(|| Failure::new(error, now));
         failure.record(error, now);
-        // Some callers give up at once, as retention does, or halt under the name of another file.
+        // Some callers give up at once, or halt under the name of another file.
         let is_expected = matches!(error.kind, DiskErrorKind::NotFound | DiskErrorKind::NoSpace);
         if failure.count == 1 && !is_expected {
             let DiskError { verb, path, kind } = error;
