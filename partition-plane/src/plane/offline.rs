@@ -251,7 +251,10 @@ impl<'a> StoppedNode<'a> {
         damage.extend(tail.map_err(|error| error.to_string())?);
         let log = Damage::of_file(spec.group, prepare_log::directory(spec));
         if !stopped_cleanly && self.lacks_committed_ops(spec, &found) && !damage.contains(&log) {
-            damage.push(log);
+            damage.push(Damage {
+                is_incomplete: true,
+                ..log
+            });
         }
         let written = found.segments.last().map_or(0, |segment| segment.next);
         let recorded = records.iter().map(|record| &record.prepare);
@@ -288,9 +291,9 @@ impl<'a> StoppedNode<'a> {
         written.max(row.and_then(|row| row.lease_end()).unwrap_or(0))
     }
 
-    /// Whether the prepare log ends below the recorded commit point. Damage to its last write looks
-    /// like a torn write, and no segment has an op whose flush was deferred. So only the commit
-    /// point shows that the op was acknowledged.
+    /// Whether the prepare log ends below the recorded commit point. That is so while a replica
+    /// catches up. It is also the only sign of damage to the last write of a redo file, which looks
+    /// like a torn write, and whose ops no segment has if their flush was deferred.
     fn lacks_committed_ops(&self, spec: &GroupSpec, found: &Recovered) -> bool {
         let has_log = spec.options.durability == DurabilityPolicy::Persisted
             && self.identity.replica_count > 1

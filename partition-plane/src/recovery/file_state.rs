@@ -289,16 +289,16 @@ pub struct Damage {
     /// Whether a node without peers crashed before it had recorded these messages as synced. A
     /// start gives them up by itself.
     pub is_unsynced: bool,
+    /// Whether this prepare log has no sign of damage, but ends before the recorded commit point.
+    /// A start fetches the rest from the peers.
+    pub is_incomplete: bool,
 }
 
 impl Damage {
     pub(crate) fn of_hole(group: GroupId, hole: &Hole) -> Self {
         Self {
-            group,
-            file: segments::log_name(hole.segment),
             offsets: Some(hole.offsets.clone()),
-            is_redundant: false,
-            is_unsynced: false,
+            ..Self::of_file(group, segments::log_name(hole.segment))
         }
     }
 
@@ -309,6 +309,7 @@ impl Damage {
             offsets: None,
             is_redundant: false,
             is_unsynced: false,
+            is_incomplete: false,
         }
     }
 }

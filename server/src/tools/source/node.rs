@@ -373,12 +373,15 @@ impl Node<'_> {
             Ok(damage) => findings.extend(damage.into_iter().map(|it| {
                 let severity = match &it.offsets {
                     _ if it.is_unsynced => Unsynced,
+                    _ if it.is_incomplete => Incomplete,
                     Some(offsets) if offsets.end == u64::MAX => Tail,
                     None if it.is_redundant || it.file.ends_with(".index") => Bookkeeping,
                     _ => Data,
                 };
                 let cause = if it.is_unsynced {
                     " lacks them, since the node crashed before it had synced them"
+                } else if it.is_incomplete {
+                    " lacks the last committed writes, as after a crash while the node caught up"
                 } else {
                     ""
                 };
