@@ -11,6 +11,7 @@
 //! The *prefix* is the beginning of the prepare's body. The other file need not have it, so its
 //! readers cannot mistake the rest for valid data.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use biplane_wire::{
@@ -46,6 +47,15 @@ pub struct Reference {
     pub file: String,
     /// The bytes of that file which the body takes.
     pub bytes: Range<u64>,
+    pub(crate) record: Message,
+}
+
+impl Reference {
+    /// Returns what the log itself has of the prepare: its header, and the prefix of its body.
+    #[must_use]
+    pub fn beginning(&self) -> Option<(&PrepareHeader, &[u8])> {
+        Decoded::of(&self.record).map(|it| (it.header(), it.prefix))
+    }
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -162,10 +172,12 @@ pub(crate) fn resolve(
     view: &dyn DiskView,
 ) -> Result<Resolved, DiskError> {
     let mut resolved = Resolved::default();
-    for each in found {
+    let mut later_ops = BTreeSet::new();
+    for each in found.iter_mut().rev() {
         let Finding::Intact(record) = &each.finding else {
             continue;
         };
+        let is_repaired = !later_ops.insert(record.header::<PrepareHeader>().op());
         let Some(reference) = Decoded::of(record) else {
             continue;
         };
@@ -176,11 +188,22 @@ pub(crate) fn resolve(
         if op < floor {
             continue;
         }
+        // A repair has appended the whole prepare, so this record counts as a damage marker.
+        if is_repaired {
+            each.finding = Finding::BodyDamaged {
+                op,
+                checksum: Checksum::ZERO,
+                commit: header.commit(),
+                covers: None,
+            };
+            continue;
+        }
         let listed = Reference {
             op,
             identity,
             file: reference.file.to_owned(),
             bytes: reference.bytes(),
+            record: record.clone(),
         };
         each.finding = match reference.read(log, view)? {
             Some(prepare) => {
@@ -198,6 +221,8 @@ pub(crate) fn resolve(
             }
         };
     }
+    resolved.intact.reverse();
+    resolved.damaged.reverse();
     resolved.sizes.sort_unstable();
     Ok(resolved)
 }

@@ -163,7 +163,10 @@ impl Wal {
             let op = entry.op().0;
             let content = match entry {
                 Entry::Intact(message) => Content::of(message.clone()),
-                Entry::Damaged(_) => Content::Damaged,
+                Entry::Damaged(op) => {
+                    let reference = recovered.damaged_references.iter().find(|it| it.op == *op);
+                    Content::Damaged(reference.map(|it| it.record.clone()))
+                }
             };
             let place = recovered.layout.places.get(&op).copied();
             wal.append_id += 1;
@@ -372,11 +375,11 @@ impl Wal {
         for (op, slot) in self.slots.split_off(&from.0) {
             match slot.into_stored() {
                 Some(Stored {
-                    content: Content::Damaged,
+                    content: content @ Content::Damaged(_),
                     append_id,
                     place,
                 }) => {
-                    self.slots.insert(op, Slot::damaged(append_id, place));
+                    self.slots.insert(op, Slot::at(content, append_id, place));
                 }
                 Some(stored) => self.file.mark_dead(op, stored.place),
                 None => {}

@@ -136,3 +136,27 @@ fn a_crash_at_any_step_of_inlining_keeps_every_prepare() {
         }
     }
 }
+
+#[test]
+fn the_reference_to_a_bad_body_stays_until_its_op_is_appended_again() {
+    let other = chain_with(PARTITION, Checksum(1), 2..=2, |_| vec![9; 10]).remove(0);
+    for repair in [prepares().remove(1), other] {
+        let mut rig = referring();
+        rig.disk.flip(&bodies(), (BODY + PREFIX) as u64, 1);
+        for _ in 0..2 {
+            rig = Rig::after(&read(&rig.disk, 0), &rig.config, rig.disk.clone());
+            rig.settle();
+            let recovered = read(&rig.disk, 0);
+            assert_eq!(summary(&recovered), [1, -2, 3]);
+            let (header, prefix) = recovered.damaged_references[0].beginning().unwrap();
+            assert_eq!((header.op(), prefix), (Op(2), &[2; PREFIX][..]));
+        }
+        let mut out = Vec::new();
+        rig.wal.append(repair.clone(), &mut out).unwrap();
+        rig.dispatch(out);
+        rig.settle();
+        let recovered = read(&rig.disk, 0);
+        assert_eq!(messages(&recovered)[1], repair);
+        assert!(recovered.damaged_references.is_empty() && recovered.fenced().next().is_none());
+    }
+}

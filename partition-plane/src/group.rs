@@ -47,6 +47,7 @@
 mod backpressure;
 mod catch_up;
 pub(crate) mod conversion;
+mod damaged_batches;
 mod disk;
 pub(crate) mod export;
 mod memory;
@@ -68,6 +69,7 @@ use biplane_wire::{
 };
 
 use self::conversion::Conversion;
+use self::damaged_batches::DamagedBatches;
 pub use self::memory::{Kept, MemoryUse, PollSource};
 use self::recency::LagStatus;
 use self::waking::WakeState;
@@ -122,6 +124,7 @@ pub(crate) struct Group {
     repair: Repair,
     /// Segment repair and the scrub. It exists only while it has work.
     segment_repair: Option<Box<SegmentRepair>>,
+    damaged_batches: Option<Box<DamagedBatches>>,
     /// A peer's state transfer offer that waits until the local segments have their digests.
     pending_offer: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     /// Segments that were quarantined after a torn write, until they can be removed.
@@ -257,6 +260,9 @@ impl Group {
                 repair::serve(from, it.header(), part, &self.purge, cx);
             }
             ReplicaFrame::RepairPrepare(it) => {
+                if let Some(damaged) = &mut self.damaged_batches {
+                    damaged.on_repair(it.message(), it.header());
+                }
                 let fits = storage.log.fits(it.header(), part, cx);
                 let prepare = (from, it.into_message(), fits);
                 let other_tasks = (&self.purge, &self.transfer);

@@ -38,7 +38,7 @@ use biplane_journal::{
     DirEntry, DiskError, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
     SuperblockRecord, decode_superblock, load_superblock,
 };
-use biplane_wire::{Checksum, Op, PartitionKey, View};
+use biplane_wire::{Checksum, Op, PartitionKey, PrepareHeader, View};
 
 use self::conversion::FoundConversion;
 use self::error::Unreadable;
@@ -405,12 +405,20 @@ impl Folder<'_> {
     /// follows is a placed batch that was never acknowledged. The checkpoint's own batch gives that
     /// end, or else the segment manifest, if it `has_newest_end`.
     fn written_again_from(&self, has_newest_end: bool, found: &Recovered) -> Option<u64> {
+        let mut damaged = found.log.damaged_batches(found.applied_op()).next();
         for prepare in found.log.prepares_above(found.applied_op()) {
-            if Marker::purge_generation(prepare).is_some() {
+            let op = prepare.header::<PrepareHeader>().op();
+            if damaged.as_ref().is_some_and(|it| it.prepare.op() < op) {
+                break;
+            } else if Marker::purge_generation(prepare).is_some() {
+                damaged = None;
                 break;
             } else if let Some(batch) = BatchHeader::of_prepare(prepare) {
                 return Some(batch.base_offset);
             }
+        }
+        if let Some(damaged) = damaged {
+            return Some(damaged.batch.base_offset);
         }
         let checkpoint = found.log.prepare_at(found.applied_op());
         match checkpoint.and_then(BatchHeader::of_prepare) {

@@ -6,10 +6,12 @@ mod deleted_files;
 mod failed_syncs;
 mod gap_batches;
 mod indexes;
+mod large_batches;
 mod root_user;
 mod scrub;
 mod small_files;
 mod torn_writes;
+mod undeletable;
 
 use std::fs;
 use std::ops::Range;

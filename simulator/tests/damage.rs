@@ -5,6 +5,7 @@
 //!
 //! `BIPLANE_DAMAGE_CASE=TEXT` runs only the cases with that text in their name, and prints logs.
 
+mod catching_up;
 mod client;
 mod commands;
 mod commits;
@@ -12,6 +13,7 @@ mod contents;
 mod failing_ops;
 mod harm;
 mod log;
+mod lost_batches;
 mod scene;
 mod start;
 

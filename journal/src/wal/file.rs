@@ -18,8 +18,9 @@ pub(super) enum Content {
         /// What the file has in place of the prepare, if its body is in another file.
         reference: Option<Message>,
     },
-    /// Found unreadable; the file holds damage or a marker for it.
-    Damaged,
+    /// Found unreadable; the file holds damage or a marker for it. If only a body in another file
+    /// is damaged, its reference stays in place of the marker, because it describes what is lost.
+    Damaged(Option<Message>),
 }
 
 impl Content {
@@ -47,8 +48,7 @@ impl Content {
 
     fn reference(&self) -> Option<&Message> {
         match self {
-            Self::Prepare { reference, .. } => reference.as_ref(),
-            Self::Damaged => None,
+            Self::Prepare { reference, .. } | Self::Damaged(reference) => reference.as_ref(),
         }
     }
 
@@ -60,14 +60,14 @@ impl Content {
     pub(super) fn message(&self) -> Option<&Message> {
         match self {
             Self::Prepare { message, .. } => Some(message),
-            Self::Damaged => None,
+            Self::Damaged(_) => None,
         }
     }
 
     pub(super) fn checksum(&self) -> Option<Checksum> {
         match self {
             Self::Prepare { checksum, .. } => Some(*checksum),
-            Self::Damaged => None,
+            Self::Damaged(_) => None,
         }
     }
 }
@@ -94,9 +94,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Returns the slot of an op whose damaged record is at `place`.
-    pub(super) fn damaged(append_id: u64, place: FileRange) -> Self {
-        let content = Content::Damaged;
+    /// Returns the slot of an op whose record is at `place`.
+    pub(super) fn at(content: Content, append_id: u64, place: FileRange) -> Self {
         Self {
             content,
             append_id,
@@ -166,11 +165,11 @@ impl Slot {
     /// Handles a rewrite that wrote a repair in place of this op's damage marker, if the repair was
     /// truncated meanwhile. The op is damaged again, and the next rewrite writes its marker.
     pub(super) fn on_marker_omitted(&mut self) {
-        if matches!(self.content, Content::Damaged) {
+        if matches!(self.content, Content::Damaged(_)) {
             self.place = Some(FileRange::NOWHERE);
         }
         if let Some(previous) = &mut self.previous
-            && matches!(previous.content, Content::Damaged)
+            && matches!(previous.content, Content::Damaged(_))
         {
             previous.place = FileRange::NOWHERE;
         }

@@ -3,7 +3,7 @@
 //! The caller writes the body. The append keeps its turn among the log's work meanwhile, so a
 //! truncation or a later append never overtakes it. To *inline* the references is to rewrite the
 //! file with their prepares whole, from memory. Other rewrites keep the references, unless they are
-//! from before the log was opened.
+//! from before the log was opened and their bodies are intact.
 
 use biplane_wire::{Message, Op, PrepareHeader};
 

@@ -66,7 +66,7 @@ impl Witness {
                     if is_replaced {
                         Row::of_either(*op)
                     } else {
-                        Row::new(*op, stored.content.message(), OFFSET_UNKNOWN)
+                        Row::new(*op, stored.content.record(), OFFSET_UNKNOWN)
                     }
                 });
                 Some(self.replace(rows))
@@ -159,6 +159,6 @@ impl Witness {
 }
 
 fn rows_of(written: &[(u64, Stored)]) -> impl Iterator<Item = Row> {
-    let row = |(op, it): &(u64, Stored)| Row::new(*op, it.content.message(), it.place.end());
+    let row = |(op, it): &(u64, Stored)| Row::new(*op, it.content.record(), it.place.end());
     written.iter().map(row)
 }

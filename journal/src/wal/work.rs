@@ -11,6 +11,7 @@ use super::{SpaceWait, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
 use crate::path::DiskPath;
 use crate::recovery::{FileRange, Recovered};
+use crate::reference;
 use crate::witness::Witnessing;
 
 /// The ticks between two attempts on a full disk.
@@ -131,7 +132,8 @@ impl Wal {
     }
 
     /// Whether the file already has a prepare for the op of this waiting append, which then needs a
-    /// rewrite. A damaged record does not count, so a repair is an ordinary append.
+    /// rewrite. A damaged record does not count, so a repair is an ordinary append, unless that
+    /// record is the reference to another prepare.
     fn replaces(&self, op: u64, append_id: u64) -> bool {
         let Some(slot) = self
             .slots
@@ -140,11 +142,10 @@ impl Wal {
         else {
             return false;
         };
-        let previous = slot
-            .previous
-            .as_ref()
-            .and_then(|stored| stored.content.message());
-        previous.is_some() || self.file.has_dead(op)
+        let is_other = |record| Some(reference::identity(record)) != slot.content.checksum();
+        let previous = slot.previous.as_ref().map(|stored| &stored.content);
+        previous.is_some_and(|it| it.message().is_some() || it.record().is_some_and(is_other))
+            || self.file.has_dead(op)
     }
 
     /// Whether a crash could bring back a prepare of `op` that was truncated or replaced, because

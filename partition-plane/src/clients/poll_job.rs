@@ -189,7 +189,7 @@ impl PollJob {
                 }
                 return self.seek(location, part, cx);
             }
-            state.select(&mut self.selection);
+            state.select(&mut self.selection, self.query.key);
             if self.selection.looking_for() == start {
                 return JobStep::Finished;
             }
@@ -504,7 +504,7 @@ impl PollJob {
                 self.read_segment(Location { span: 0, ..next }, part, cx)
             }
             None => {
-                part.state.select(&mut self.selection);
+                part.state.select(&mut self.selection, self.query.key);
                 JobStep::Finished
             }
         }
@@ -548,7 +548,7 @@ impl PollJob {
                 break;
             };
             self.expected = Some(meta.next_offset());
-            if gap::is_gap(rest) && self.query.key != gap::BACKUP_COMMAND_KEY {
+            if gap::is_skipped(rest, self.query.key) {
                 self.selection.skip_to(meta.next_offset());
             } else if self.selection.offer(&meta, &ReadSource(batch)) == Taken::Done {
                 if self.selection.next_offset() == self.expected {

@@ -32,6 +32,11 @@ pub fn is_gap(bytes: &[u8]) -> bool {
         .is_some_and(|it| it.origin_timestamp() == it.base_timestamp() ^ GAP_TAG)
 }
 
+/// Whether the polls of `reader` skip the batch at the start of `bytes`.
+pub(crate) fn is_skipped(bytes: &[u8], reader: ConsumerKey) -> bool {
+    is_gap(bytes) && reader != BACKUP_COMMAND_KEY
+}
+
 /// Returns the smallest gap batches that cover `offsets`, with `timestamp` as their base timestamp.
 pub fn batches(
     partition: u32,
@@ -79,20 +84,33 @@ pub(crate) fn batches_with_size(
         }
         let spare = bytes - count * FRAME;
         let pieces = bytes.div_ceil(TARGET_BYTES).min(count).min(spare / HEADER);
-        let padding = vec![0; usize::try_from(spare / pieces - HEADER).ok()?];
-        let mut builder = BatchBuilder::new();
         let taken = count / pieces;
-        for at in 0..taken {
-            // The payload of the first message pads the batch to its size.
-            let payload = if at == 0 { &padding[..] } else { &[] };
-            builder.push(0, timestamp ^ GAP_TAG, payload, &[]).ok()?;
-        }
-        let mut batch = builder.finish().ok()?;
-        stamp_batch(&mut batch, partition, offsets.start, timestamp).ok()?;
+        let piece = offsets.start..offsets.start + taken;
+        let batch = batch_with_size(partition, piece, spare / pieces + taken * FRAME, timestamp)?;
         offsets.start += taken;
         bytes -= batch.len() as u64;
         Some(batch)
     })
+}
+
+/// Like [`batches_with_size`], but returns a single batch, however large.
+pub(crate) fn batch_with_size(
+    partition: u32,
+    offsets: Range<u64>,
+    bytes: u64,
+    timestamp: u64,
+) -> Option<Vec<u8>> {
+    let count = offsets.end - offsets.start;
+    let padding = vec![0; usize::try_from(bytes.checked_sub(HEADER + count * FRAME)?).ok()?];
+    let mut builder = BatchBuilder::new();
+    for at in 0..count {
+        // The payload of the first message pads the batch to its size.
+        let payload = if at == 0 { &padding[..] } else { &[] };
+        builder.push(0, timestamp ^ GAP_TAG, payload, &[]).ok()?;
+    }
+    let mut batch = builder.finish().ok()?;
+    stamp_batch(&mut batch, partition, offsets.start, timestamp).ok()?;
+    Some(batch)
 }
 
 /// A virtual segment of gap batches, generated as it is read. A state transfer sends it in place of

@@ -12,6 +12,7 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
 
 use super::Group;
+use super::damaged_batches::DamagedBatches;
 use super::recency::LagStatus;
 use super::waking::WakeState;
 use crate::clients::polls::Polls;
@@ -193,6 +194,7 @@ impl Group {
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
             segment_repair,
+            damaged_batches: DamagedBatches::recovered(&recovered, is_accepting),
             pending_offer: None,
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
             lag_status: LagStatus::Unknown,

@@ -21,6 +21,7 @@ impl Group {
         self.purge.forget_marker();
         self.older_primary.on_role_change();
         self.divergence_detector.on_role_change(&self.part);
+        self.replace_damaged_batches(cx);
         self.on_elected(cx);
         self.publish_role(cx);
     }

@@ -71,6 +71,9 @@ impl Group {
     /// Returns the damage, if any, for which the node's readiness check reports the group as not
     /// ready.
     pub(super) fn damage_reason(&self) -> Option<Unready> {
+        if self.unrepaired_batches().next().is_some() {
+            return Some(Unready::DamageUnrepaired);
+        }
         self.segment_repair.as_ref()?.unready(&self.part)
     }
 

@@ -126,6 +126,7 @@ impl Group {
             segment_repair: _,
             pending_offer: _,
             // These have no timers. They act only on an input, or in the `settle` after it.
+            damaged_batches: _,
             divergence_detector: _,
             membership: _,
             torn_folders: _,

@@ -15,6 +15,7 @@ use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
 use crate::format::fingerprint::{ContentDigest, Fingerprint};
+use crate::format::gap;
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
@@ -82,8 +83,12 @@ impl Partition {
         let expected = state.committed_next;
         // After a restart or a state transfer, the segments may already have the batch. A batch is
         // stored whole or not at all. So one that straddles the end of the segments, or differs
-        // from the stored batch, means that this replica has diverged.
-        if from < expected && next <= expected && state.segment_overlap.may_repeat_stored(&batch) {
+        // from the stored batch, means that this replica has diverged. A gap batch stands for
+        // another one, so it always differs.
+        if from < expected
+            && next <= expected
+            && (state.segment_overlap.may_repeat_stored(&batch) || gap::is_gap(prepare.body()))
+        {
             return CommitAction::Apply;
         }
         // An unfinished state transfer may have left the messages of a later purge generation. Next

@@ -19,6 +19,7 @@ use biplane_wire::{
 
 use crate::format::batch::{self, BatchHeader};
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::format::gap;
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::poll::{Selection, Start, Taken};
@@ -303,10 +304,12 @@ impl LogState {
     }
 
     /// Adds batches from memory to a poll's selection, until the poll wants no more.
-    pub(crate) fn select(&self, selection: &mut Selection) {
+    pub(crate) fn select(&self, selection: &mut Selection, reader: ConsumerKey) {
         for entry in self.batches_from(selection.looking_for()) {
             let source = MessageSource(&entry.message);
-            if selection.offer(&entry.meta(), &source) == Taken::Done {
+            if gap::is_skipped(entry.message.body(), reader) {
+                selection.skip_to(entry.next_offset);
+            } else if selection.offer(&entry.meta(), &source) == Taken::Done {
                 return;
             }
         }

@@ -16,6 +16,7 @@ use biplane_wire::GroupId;
 use super::PartitionPlane;
 use crate::config::options::ScrubTotals;
 use crate::format::segment_manifest::ScrubPosition;
+use crate::group::Group;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::file_state::Damage;
@@ -145,7 +146,7 @@ impl PartitionPlane {
     /// groups.
     pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
         let groups = self.active.iter().filter_map(|id| self.running(*id));
-        groups.flat_map(|group| group.part().faults.damage(group.part().id()))
+        groups.flat_map(Group::damage)
     }
 
     /// Returns the counters of the scrub and of segment repair since the start.

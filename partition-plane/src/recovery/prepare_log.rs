@@ -4,6 +4,7 @@
 //! (write-ahead log).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView,
@@ -15,6 +16,7 @@ use biplane_wire::{Message, Op, PrepareHeader, xxh3};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
+use crate::format::batch::BatchHeader;
 use crate::format::paths::{self, Paths};
 use crate::format::segments;
 
@@ -28,6 +30,15 @@ pub(crate) enum LogError {
     Path(#[from] journal::PathError),
     #[error(transparent)]
     Open(#[from] journal::OpenError),
+}
+
+/// What the log has of a placed batch whose `bytes` in the segment `file` are damaged or missing.
+#[derive(Debug)]
+pub(crate) struct DamagedBatch {
+    pub(crate) prepare: PrepareHeader,
+    pub(crate) batch: BatchHeader,
+    pub(crate) file: String,
+    pub(crate) bytes: Range<u64>,
 }
 
 /// The content of the prepare log at startup, if the partition has one.
@@ -91,11 +102,23 @@ impl RecoveredLog {
         references.filter_map(|it| Some((segments::start_of_log(&it.file)?, it)))
     }
 
-    /// Returns the names of the segments that lack the placed batch of an op above `applied`.
-    pub(crate) fn damaged_segments(&self, applied: Op) -> BTreeSet<&str> {
+    /// Returns the placed batches of the ops above `applied` that their segments lack.
+    pub(crate) fn damaged_batches(&self, applied: Op) -> impl Iterator<Item = DamagedBatch> {
         let damaged = self.found.iter().flat_map(|it| &it.damaged_references);
-        let needed = damaged.filter(|it| it.op > applied);
-        needed.map(|it| it.file.as_str()).collect()
+        damaged.filter(move |it| it.op > applied).filter_map(|it| {
+            let (header, prefix) = it.beginning()?;
+            Some(DamagedBatch {
+                prepare: *header,
+                batch: BatchHeader::read(prefix)?,
+                file: it.file.clone(),
+                bytes: it.bytes.clone(),
+            })
+        })
+    }
+
+    /// Returns the names of those segments.
+    pub(crate) fn damaged_segments(&self, applied: Op) -> BTreeSet<String> {
+        self.damaged_batches(applied).map(|it| it.file).collect()
     }
 
     /// Returns the segment and the position at which the last of those batches ends.

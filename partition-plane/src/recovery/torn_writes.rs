@@ -88,6 +88,13 @@ impl Folder<'_> {
                 || is_expected && self.is_interrupted_write(defect, evidence)?;
             if !has_no_value {
                 self.quarantine_copy(path.name(), bytes.clone(), found)?;
+            } else {
+                // No other node may have a better copy of a damaged placed batch.
+                for it in Vec::from_iter(found.log.damaged_batches(found.applied_op())) {
+                    if it.file == path.name() && bytes.contains(&it.bytes.start) {
+                        self.quarantine_copy(&it.file, it.bytes, found)?;
+                    }
+                }
             }
             // The placed batches that the log refers to stay, as the segment's tail.
             let referenced = found.log.referenced_end().filter(|it| it.0 == *start);

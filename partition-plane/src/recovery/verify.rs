@@ -68,7 +68,7 @@ pub(crate) fn verify_found(
     }
     for file in found.log.damaged_segments(found.applied_op()) {
         if damage.iter().all(|it| it.file != file) {
-            damage.push(of_file(file.to_owned()));
+            damage.push(of_file(file));
         }
     }
     // Report the messages that a node without peers had written, and no longer has.

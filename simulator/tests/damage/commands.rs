@@ -79,13 +79,8 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
 
 /// Runs both commands on an undamaged folder. Returns what the restored one has, or their alarm.
 pub(super) fn restore_intact(folder: &Entries) -> Result<Contents, String> {
-    let directory = temporary_directory();
+    let directory = copy_intact(folder);
     let directory = directory.path();
-    let case = Case {
-        path: String::new(),
-        harm: Harm::Nothing,
-    };
-    write(&directory.join("copy"), folder, &case);
     for command in [
         &["verify", "copy"][..],
         &["restore", "copy", "--data", "restored"],
@@ -96,6 +91,21 @@ pub(super) fn restore_intact(folder: &Entries) -> Result<Contents, String> {
         }
     }
     Ok(read_restored(&directory.join("restored")))
+}
+
+/// The exit code and the output of `biplane verify` on a folder.
+pub(super) fn verify(folder: &Entries) -> (Option<i32>, String) {
+    run(copy_intact(folder).path(), &["verify", "copy"])
+}
+
+fn copy_intact(folder: &Entries) -> tempfile::TempDir {
+    let directory = temporary_directory();
+    let case = Case {
+        path: String::new(),
+        harm: Harm::Nothing,
+    };
+    write(&directory.path().join("copy"), folder, &case);
+    directory
 }
 
 fn temporary_directory() -> tempfile::TempDir {

@@ -26,6 +26,19 @@ pub(super) enum Ending {
 
 impl Ending {
     pub(super) const ALL: [Self; 3] = [Self::Kill, Self::PowerCut, Self::Stop];
+
+    /// Takes all nodes down.
+    pub(super) fn end(self, play: &mut Play, nodes: u8) {
+        for node in 0..nodes {
+            match self {
+                Self::Kill => play.crash(node, CrashMode::KeepAll),
+                Self::PowerCut => play.crash(node, CrashMode::Torn),
+                Self::Stop => play.stop(node),
+            }
+        }
+        let is_down = |play: &Play| (0..nodes).all(|node| !play.is_running(node));
+        assert!(play.run_while_not(20_000, is_down), "the nodes stop");
+    }
 }
 
 /// Where a cluster has the batches of a `persisted` topic until their checkpoint.
@@ -93,15 +106,7 @@ impl Scene {
             client.play.run(60);
         }
         let mut play = client.play;
-        for node in 0..nodes {
-            match ending {
-                Ending::Kill => play.crash(node, CrashMode::KeepAll),
-                Ending::PowerCut => play.crash(node, CrashMode::Torn),
-                Ending::Stop => play.stop(node),
-            }
-        }
-        let is_down = |play: &Play| (0..nodes).all(|node| !play.is_running(node));
-        assert!(play.run_while_not(20_000, is_down), "the nodes stop");
+        ending.end(&mut play, nodes);
         let pending = CommitReplay::read(play.disk(0), false).expect("a sound disk");
         assert_eq!(
             pending.is_some_and(|it| !it.folders.is_empty()),

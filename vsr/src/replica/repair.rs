@@ -189,6 +189,37 @@ impl Replica {
         outcome
     }
 
+    /// Whether waiting brings no primary: every replica has been primary-elect with the votes of
+    /// all others, and none could complete the log.
+    #[must_use]
+    pub fn has_failed_to_elect(&self) -> bool {
+        self.failed_round().is_some_and(|round| round.is_complete)
+    }
+
+    /// Puts `prepare` in the place of a damaged entry, to end the state of
+    /// [`Replica::has_failed_to_elect`]. Its header must be the one that the journal has for that
+    /// entry. Returns whether the log has taken it, which a primary-elect never does.
+    pub fn replace_damaged<P: Plane>(
+        &mut self,
+        prepare: Message,
+        plane: &mut P,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let header = prepare.header::<PrepareHeader>();
+        let is_taken = self.has_failed_to_elect()
+            && self.role.primary_elect().is_none()
+            && header.op() > self.commit_min()
+            && self.log.is_damaged(header.op())
+            && !self.contradicts_neighbours(header)
+            && plane.accept(&prepare, Source::Repair).is_ok();
+        if is_taken {
+            let mut cx = Context { plane, out };
+            self.add_to_log(prepare, Trust::Verified, false, &mut cx);
+            self.finish_call(&mut cx);
+        }
+        is_taken
+    }
+
     /// Decides what to do with a repaired prepare. The error says why it is dropped.
     fn check_repaired(&self, prepare: &Message) -> Result<RepairDecision, IngestRefusal> {
         if prepare.command() != Command::Prepare {

@@ -7,7 +7,7 @@
 //! peers for just that op, with the identity in the nonce field of `RequestPrepares`, and any peer
 //! that has the prepare answers.
 
-use biplane_wire::{Command, Message, Op, PrepareHeader, RequestPreparesHeader};
+use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, RequestPreparesHeader};
 
 use super::Replica;
 use crate::io::Output;
@@ -31,6 +31,19 @@ impl Replica {
         else {
             return;
         };
+        if let Some(elect) = self
+            .role
+            .election_mut()
+            .and_then(|election| election.primary_elect.as_mut())
+        {
+            elect.requested_identity = Some(identity);
+        }
+        self.request_prepare(op, identity, out);
+    }
+
+    /// Asks all connected peers for the prepare of `op` with this identity. A peer that has it in
+    /// its log answers with a `RepairPrepare`, whatever its status.
+    pub fn request_prepare(&self, op: Op, identity: Checksum, out: &mut Vec<Output>) {
         let mut request = RequestPreparesHeader::new(Command::RequestPrepares);
         request.frame.set_cluster(self.config.cluster);
         request.frame.set_replica(self.config.replica);
@@ -40,13 +53,6 @@ impl Replica {
         request.set_to_op(op);
         for peer in self.peers.reachable().iter() {
             self.send(peer, Message::sealed(request, &[]), out);
-        }
-        if let Some(elect) = self
-            .role
-            .election_mut()
-            .and_then(|election| election.primary_elect.as_mut())
-        {
-            elect.requested_identity = Some(identity);
         }
     }
 
