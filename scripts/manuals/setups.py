@@ -227,12 +227,11 @@ def one_node_to_three(box: Sandbox) -> None:
     hosts.run(f"export BIPLANE_PASSWORD={password}\n{replace_token}")
     box.run("echo lost | BIPLANE_TOKEN=$(cat lost.token) biplane produce shop orders", 1)
 
-    move, restore = blocks("deployment.md", "From one node to three")
+    init, move, restore = blocks("deployment.md", "From one node to three")
+    restore = restore.strip() + " --jumps first"
     hosts.nodes[0].stop()
     hosts.run(move, 0)
-    hosts.init(blocks("deployment.md", "Three nodes")[0].strip() + " --out next", "next")
-    hosts.run(f"sed -i '/^IGGY_ROOT_PASSWORD=/s/=.*/={password}/' */secrets.env")
-    hosts.run("cp next/client/ca.pem cluster/client")
+    hosts.init(init, "next")
     hosts.run("cp -a one/data two && cp -a one/data three")
     for replica in range(3):
         hosts.install(replica)

@@ -30,6 +30,7 @@ use self::host::Host;
 use self::node_config::Roster;
 use self::output::{Output, quoted};
 use super::connect::{Outcome, random_text};
+use super::files::At as _;
 use super::terminal::Format;
 use super::{files, words};
 
@@ -71,6 +72,10 @@ pub(super) struct InitArgs {
     /// Issue new certificates with the CA in this folder of an earlier run
     #[arg(long, value_name = "FOLDER")]
     renew: Option<PathBuf>,
+    /// Keep the CA, the further names and root's password of this folder of an earlier run, for a
+    /// cluster that gets the data of that one
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["renew", "helm"])]
+    from: Option<PathBuf>,
     /// Write Kubernetes Secrets for this release of the Helm chart, in place of hosts' folders
     #[arg(long, value_name = "RELEASE", conflicts_with_all = ["hosts", "renew"])]
     #[arg(value_parser = helm::name)]
@@ -125,14 +130,19 @@ fn write(args: &InitArgs) -> Outcome<()> {
 
 fn create(args: &InitArgs) -> Outcome<Output> {
     let release = args.helm.as_ref();
-    let issued = Issued {
+    let mut issued = Issued {
         hosts: args.hosts.clone(),
         names: args.names.iter().cloned().collect(),
         release: release.map(|name| Release::new(name, &args.namespace, &args.cluster_domain)),
     };
-    let authority = Authority::generate()?;
     // A variable that reads as a number is no secret to a node, so each begins with a letter.
-    let password = format!("p{}", random_text::<16>()?);
+    let (authority, password) = match &args.from {
+        Some(folder) => {
+            issued.names.extend(issued_so_far(folder)?.0.names);
+            (Authority::load(&folder.join("ca"))?, root_password(folder)?)
+        }
+        None => (Authority::generate()?, format!("p{}", random_text::<16>()?)),
+    };
     let shared_secret = format!("s{}", random_text::<32>()?);
     let mut output = Output::new(&args.out);
     output.add("ca/ca.key", authority.key_pem());
@@ -155,8 +165,20 @@ fn create(args: &InitArgs) -> Outcome<Output> {
     Ok(output)
 }
 
-fn renew(args: &InitArgs, folder: &Path) -> Outcome<Output> {
-    let authority = Authority::load(&folder.join("ca"))?;
+/// Reads the password in the folder of an earlier run, which its user may have updated.
+fn root_password(folder: &Path) -> Outcome<String> {
+    let path = folder.join("client/root.password");
+    let text = std::fs::read_to_string(&path).at(&path)?;
+    let line = text
+        .lines()
+        .next()
+        .filter(|it| (3..=100).contains(&it.len()));
+    let wrong = || format!("{}: a password has 3 to 100 bytes", path.display());
+    Ok(line.ok_or_else(wrong)?.to_owned())
+}
+
+/// Returns what the runs in `folder` have issued, and the number of its next renewal.
+fn issued_so_far(folder: &Path) -> Outcome<(Issued, u32)> {
     let numbered = |name: &String| name.strip_prefix(RENEWAL)?.parse::<u32>().ok();
     let renewals = BTreeSet::from_iter(files::list(folder)?.iter().filter_map(numbered));
     let runs = renewals
@@ -175,6 +197,13 @@ fn renew(args: &InitArgs, folder: &Path) -> Outcome<Output> {
         all.names.extend(issued.names);
         all.release = issued.release.or(all.release);
     }
+    let number = renewals.last().map_or(1, |last| last.saturating_add(1));
+    Ok((all, number))
+}
+
+fn renew(args: &InitArgs, folder: &Path) -> Outcome<Output> {
+    let authority = Authority::load(&folder.join("ca"))?;
+    let (mut all, number) = issued_so_far(folder)?;
     all.names.extend(args.names.iter().cloned());
     if !args.hosts.is_empty() {
         (all.hosts, all.release) = (args.hosts.clone(), None);
@@ -182,7 +211,6 @@ fn renew(args: &InitArgs, folder: &Path) -> Outcome<Output> {
     if all.hosts.is_empty() && all.release.is_none() {
         return Err(format!("{} lists no hosts: name them", folder.display()).into());
     }
-    let number = renewals.last().map_or(1, |last| last.saturating_add(1));
     let mut output = Output::new(&folder.join(format!("{RENEWAL}{number}")));
     certify(&mut output, &authority, &all, args.days)?;
     match all.release {

@@ -59,7 +59,10 @@ impl Desk {
 
     /// Runs the commands that `init` prints for these hosts.
     fn set_up(&self, hosts: &[&str]) -> Vec<Background> {
-        let port = HeldPorts::any(5).ports[0];
+        self.set_up_at(hosts, HeldPorts::any(5).ports[0])
+    }
+
+    fn set_up_at(&self, hosts: &[&str], port: u16) -> Vec<Background> {
         let report = self.init(&format!("{} --first-port {port}", hosts.join(" ")));
         let commands = report["commands"].as_array().unwrap().iter();
         let mut commands = commands.map(|it| it.as_str().unwrap());
@@ -106,6 +109,61 @@ fn three_nodes_run_as_printed_and_reload_renewed_certificates() {
         .iter_mut()
         .for_each(|node| node.wait_for("reloaded", 5));
     assert_eq!(printed(desk.output("biplane consume s t")), "first\n");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_node_grows_to_three_with_the_ca_and_the_password_that_its_clients_have() {
+    let desk = Desk(TestFolder::new());
+    let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+    let port = HeldPorts::any(5).ports[0];
+    let mut single = desk.set_up_at(&hosts[..1], port);
+    assert!(single[0].terminate().success());
+
+    let manual = include_str!("../../../docs/deployment.md");
+    let (_, steps) = manual.split_once("## From one node to three").unwrap();
+    let line = |start: &str| {
+        let line = steps
+            .lines()
+            .map(str::trim)
+            .find(|it| it.starts_with(start));
+        line.unwrap().replace("10.0.0.", "127.0.0.")
+    };
+    printed(desk.output(&format!("{} --first-port {port}", line("biplane init"))));
+    let start = |(id, host)| {
+        let node = format!("--config cluster.toml --data data --replica-id {id}");
+        let line = format!(
+            "export IGGY_ENV_PATH=secrets.env; \
+             biplane restore ../../cluster/127.0.0.1/data {node} --jumps first && \
+             exec biplane serve --supervised {node}"
+        );
+        Background::start(&mut desk.shell(&format!("next/{host}"), &line))
+    };
+    let _nodes = Vec::from_iter(hosts.iter().enumerate().map(start));
+    desk.until_success(&format!(
+        "BIPLANE_PASSWORD=$(cat next/client/root.password) biplane login --username iggy \
+         --address https://127.0.0.2:{} --cert-file cluster/client/ca.pem",
+        port + 1
+    ));
+    desk.until_success("biplane status");
+    assert_eq!(printed(desk.output("biplane consume s t")), "first\n");
+}
+
+#[test]
+fn a_new_folder_keeps_the_names_and_a_changed_password_of_an_earlier_one() {
+    let desk = Desk(TestFolder::new());
+    desk.init("a.example --name balancer.example");
+    fs::write(
+        desk.0.path().join("cluster/client/root.password"),
+        "a #b$c\n",
+    )
+    .unwrap();
+    desk.init("b.example --from cluster --out next");
+    assert_eq!(desk.read("next/client/root.password"), b"a #b$c\n");
+    let line = ". next/b.example/secrets.env; echo \"$IGGY_ROOT_PASSWORD\"";
+    assert_eq!(printed(desk.output(line)), "a #b$c\n");
+    let der = CertificateDer::from_pem_slice(&desk.read("next/b.example/node.pem")).unwrap();
+    assert!(String::from_utf8_lossy(&der).contains("balancer.example"));
 }
 
 #[test]
@@ -210,6 +268,7 @@ fn bad_input_writes_nothing() {
         ("node_1", 2, "no underscore"),
         ("a --name '*.example'", 2, "without a wildcard"),
         ("--renew missing", 1, "missing"),
+        ("a --from missing", 1, "missing"),
         ("--helm Shop", 2, "small letters"),
     ] {
         assert_fails(desk.output(&format!("biplane init {words}")), code, reason);

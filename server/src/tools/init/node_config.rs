@@ -45,6 +45,7 @@ impl<'a> Roster<'a> {
     }
 
     pub(super) fn add_nodes(&self, output: &mut Output, password: &str, shared_secret: &str) {
+        let password = quoted(password);
         let mut secrets = format!("IGGY_ROOT_USERNAME={ROOT}\nIGGY_ROOT_PASSWORD={password}\n");
         if self.is_cluster() {
             let _ = writeln!(secrets, "IGGY_CLUSTER_AUTH_SHARED_SECRET={shared_secret}");
