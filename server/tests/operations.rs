@@ -4,6 +4,7 @@
 //! A case runs in many variations. A run takes a seeded sample of one per case;
 //! `BIPLANE_VARIATIONS` asks for another number, or for `all`.
 
+mod adoption;
 mod ballast;
 mod copies;
 mod crashes;

@@ -2,6 +2,7 @@
 //! [`StoppedNode`] verifies and reads the partitions in a data folder. [`restored_files`] and
 //! [`summary_files`] build the files with which a restored partition starts.
 
+mod adoption;
 mod replay;
 mod sealed;
 
@@ -16,6 +17,7 @@ use biplane_wire::{
     Checksum, GroupId, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare,
 };
 
+pub use self::adoption::{OwnFolders, forget_logs};
 pub use self::sealed::{SEGMENT_TABLE_FILE, SealedSegment, host_queue, sealed_segments};
 use crate::config::limits::{DurabilityPolicy, Limits};
 use crate::config::log::Log;

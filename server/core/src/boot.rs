@@ -10,6 +10,7 @@
 //!
 //! A *marker* here is a small file, not an op.
 
+mod adoption;
 mod folder;
 pub mod formats;
 pub mod levels;
@@ -26,6 +27,7 @@ use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
 use biplane_partition_plane::{CommitReplay, FolderOwner, Loss, PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
 
+pub use self::adoption::adopt;
 pub use self::folder::read;
 pub use self::folder::{FileError, Folder};
 pub use self::operator_commands::{Order, OrderKind};
@@ -242,7 +244,8 @@ pub fn end_run(folder: &mut dyn Folder) -> Result<(), FileError> {
     folder::write(folder, CLEAN_STOP, "")
 }
 
-/// Removes the file that assigns a partition's `directory` to another cluster history.
+/// Removes the file that assigns a partition's `directory` to another cluster history. In a cluster
+/// that alone does not suffice: see [`adopt`].
 pub fn remove_folder_owner(folder: &mut dyn Folder, directory: &str) -> Result<(), FileError> {
     let path = folder::path(&format!("{directory}/{}", FolderOwner::FILE));
     folder::execute(folder, DiskOp::Remove { path })?;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, Start};
+use biplane_partition_plane::offline::OwnFolders;
 use biplane_partition_plane::{DiskRule, PartitionPlane, SharedCommits};
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
@@ -84,7 +85,7 @@ impl Core {
         // An empty replica joins its peers only once the core has compared their settings.
         start.vets_peers = true;
         let (metadata, metadata_out) = MetadataPlane::start(setup.metadata, start, disk)?;
-        let replay = Replay::read(disk)?;
+        let replay = Replay::read(&OwnFolders::new(disk, boot::stored_history_id(disk)))?;
         if replay.file_count() > 0 {
             let files = replay.file_count();
             info!(files, "replaying the redo files");

@@ -3,6 +3,8 @@
 //! The commands work on the data folder of a stopped node, because a cluster that needs them may
 //! accept no login. They only leave markers; the planes act on those at the next start.
 
+mod adopt;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::connect::random_text;
-use super::files::partition_folder;
+use super::files::{FileError, partition_folder};
 use super::source::{Foreign, Severity, Source, SourceError};
 use super::terminal::{self, Format};
 use crate::config::{Config, ConfigError, Variables, read_file};
@@ -26,7 +28,7 @@ use crate::core::root_password_reset::RootPasswordReset;
 use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::compression::names::plain_name;
-use crate::driver::storage::file_disk::{DataFolder, FolderError};
+use crate::driver::storage::file_disk::{DataFolder, FileView, FolderError};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
@@ -43,19 +45,8 @@ pub(super) enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Make this node open partition directories that were put back from a restored node
-    Adopt {
-        /// STREAM/TOPIC/PARTITION by number, as `biplane verify` prints it; without any, every
-        /// such directory
-        #[arg(value_parser = parse_partition)]
-        partitions: Vec<GroupId>,
-        /// Also adopt directories from a node that had not stopped cleanly. They may lack the
-        /// messages and offsets of its last two minutes
-        #[arg(long)]
-        accept_loss: bool,
-        #[command(flatten)]
-        location: Location,
-    },
+    /// Make this node take over partition directories from a restored node
+    Adopt(adopt::AdoptArgs),
     /// At its next start, make this node give up the damaged messages that no connected replica
     /// can repair. Those messages are lost, and polls skip their offsets
     AcceptDamage {
@@ -106,13 +97,21 @@ enum RecoverError {
     Folder(#[from] FolderError),
     #[error(transparent)]
     Source(#[from] SourceError),
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("nothing was adopted: partition {0}: {1}")]
-    NoCopy(String, &'static str),
+    NoCopy(String, String),
     #[error(
-        "nothing was adopted: partition {0}: {words}. --accept-loss adopts it as it is",
-        words = Foreign::CopyAfterCrash.words()
+        "nothing was adopted: {} is not the data folder of a node with the same cluster name, \
+         number of nodes and replica id",
+        .0.display()
     )]
-    CopyAfterCrash(String),
+    OtherNode(PathBuf),
+    #[error(
+        "nothing was adopted: the superblock or the redo files of this node are damaged or \
+         missing. Start and stop it first"
+    )]
+    Unstartable,
     #[error("a node is running on {}: stop it first", .0.display())]
     Running(PathBuf),
     #[error("the data folder {} does not exist: name it with --data or --config", .0.display())]
@@ -145,11 +144,7 @@ pub(super) fn run(action: Action) -> ExitCode {
     let outcome = match action {
         Action::Rejoin(location) => rejoin(&location),
         Action::ForceLead { group, location } => force_lead(&location, group),
-        Action::Adopt {
-            partitions,
-            accept_loss,
-            location,
-        } => adopt(&location, &partitions, accept_loss),
+        Action::Adopt(args) => adopt::run(&args),
         Action::AcceptDamage {
             partitions,
             location,
@@ -307,64 +302,15 @@ fn has_segment(folder: &Path) -> bool {
 fn foreign_folders(location: &Location) -> Result<BTreeMap<GroupId, Foreign>, RecoverError> {
     // Reading takes a lock of its own.
     let folder = Stopped::open(location)?.folder.path().to_owned();
+    let has_peers = stored_identity(&folder).is_some_and(|it| it.replica_count > 1);
     Ok(Source::with_node(&folder, |source| {
-        Foreign::find(&folder, &source.metadata.state)
+        Foreign::find(
+            &folder,
+            &FileView::of(&folder),
+            &source.metadata.state,
+            has_peers,
+        )
     })?)
-}
-
-fn adopt(
-    location: &Location,
-    partitions: &[GroupId],
-    accept_loss: bool,
-) -> Result<(), RecoverError> {
-    let mut found = foreign_folders(location)?;
-    for group in partitions {
-        let why = match found.get(group) {
-            Some(Foreign::Copy | Foreign::CopyAfterCrash) => continue,
-            Some(other) => other.words(),
-            None => "it has no directory of another history; see `biplane verify`",
-        };
-        return Err(RecoverError::NoCopy(group_number(*group), why));
-    }
-    found.retain(|group, whose| {
-        *whose != Foreign::OtherPartition && (partitions.is_empty() || partitions.contains(group))
-    });
-    let after_crash = found.iter().find(|it| *it.1 == Foreign::CopyAfterCrash);
-    if let Some((group, _)) = after_crash.filter(|_| !accept_loss) {
-        return Err(RecoverError::CopyAfterCrash(group_number(*group)));
-    }
-    let node = Stopped::open(location)?;
-    let names = Vec::from_iter(found.keys().copied().map(group_number));
-    let fields = json!({ "groups": names, "may_lose_data": after_crash.is_some() });
-    if found.is_empty() {
-        let text = "No directory is a copy from another history; nothing was changed.";
-        location.show(node.folder.path(), fields, text);
-        return Ok(());
-    }
-    for group in found.keys() {
-        BootFolder::of(node.folder.path())
-            .run(|files| boot::remove_folder_owner(files, &partition_folder(*group)))?;
-    }
-    let peers = if node.is_single_node() {
-        ""
-    } else {
-        "\nBefore any start, give EVERY node its directory of the same restored cluster, and \
-             adopt it there.\nIf a node still has its own, move these away instead: they are \
-             refilled from that node.\nThe restored nodes must have stopped cleanly. If one has \
-             files streams/*.tail or commits/redo.*,\nthese directories may LACK its newest \
-             messages: start and stop that cluster without clients,\nthen copy and adopt them \
-             again."
-    };
-    let loss = match after_crash {
-        Some(_) => "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG OR REDO FILES IS LOST.",
-        None => "",
-    };
-    let text = format!(
-        "The next start opens: {}.\nMessages and offsets are those of the copy.{loss}{peers}",
-        names.join(", ")
-    );
-    location.show(node.folder.path(), fields, &text);
-    Ok(())
 }
 
 fn force_lead(location: &Location, group: Option<GroupId>) -> Result<(), RecoverError> {

@@ -299,8 +299,9 @@ fn folders_from_a_restored_node_are_named_as_such_and_can_be_adopted() {
             assert!(!advice.contains("accept-damage"), "{advice}");
             let mut adopt = program("recover", "adopt".as_ref());
             adopt.args(["0/0/0", "--data"]).arg(site.cluster.data(node));
-            let told = ends_with(0, &mut adopt);
-            assert_eq!(told.contains("streams/*.tail"), nodes > 1, "{told}");
+            // In a cluster, a prepare log does not show whether it is complete.
+            let told = succeeds(adopt.args((nodes > 1).then_some("--accept-loss")));
+            assert_eq!(told.contains("EVERY node"), nodes > 1, "{told}");
             site.cluster.recover(node, &["adopt"]);
             succeeds(&mut verify);
         }

@@ -220,6 +220,17 @@ impl<R: Row> SharedFile<R> {
         self.rows.values_mut().for_each(amend);
     }
 
+    /// Changes a group's row in memory, if it has one.
+    pub(crate) fn amend(&mut self, group: GroupId, amend: impl FnOnce(R) -> R) {
+        self.rows.entry(group).and_modify(|row| *row = amend(*row));
+    }
+
+    /// Returns the op that replaces the file with all rows, unless it was missing or damaged.
+    pub(crate) fn replacement(&self) -> Option<DiskOp> {
+        let replace = || paths::replace(path(R::NAME), self.encode_all().0);
+        self.was_found.then(replace)
+    }
+
     /// Lets the next write replace a damaged file. Returns the description of the damage.
     pub(crate) fn discard_damage(&mut self) -> Option<String> {
         self.damage.take()
@@ -275,8 +286,8 @@ impl<R: Row> SharedFile<R> {
         self.begin_replacement();
     }
 
-    /// Prepares a replacement of the file with all rows.
-    fn begin_replacement(&mut self) {
+    /// Returns the content of a file with all rows, and its number of batches.
+    fn encode_all(&self) -> (Vec<u8>, u64) {
         let rows = self.rows.iter();
         let all: Vec<_> = rows.map(|(group, row)| Change::put(*group, *row)).collect();
         let mut bytes = Vec::new();
@@ -289,7 +300,13 @@ impl<R: Row> SharedFile<R> {
             bytes = format::encode::<R>(self.identity, 0, &[]);
             batch = 1;
         }
-        self.file = Some((bytes.len() as u64, batch, all.len()));
+        (bytes, batch)
+    }
+
+    /// Prepares a replacement of the file with all rows.
+    fn begin_replacement(&mut self) {
+        let (bytes, batch) = self.encode_all();
+        self.file = Some((bytes.len() as u64, batch, self.rows.len()));
         let folder = path(R::NAME).parent().filter(|it| *it != DiskPath::root());
         self.steps
             .extend(folder.map(|path| DiskOp::CreateDirs { path }));

@@ -161,6 +161,15 @@ impl RegistryRow {
         }
     }
 
+    /// Returns the row of a replica in a cluster that has adopted a complete folder.
+    pub(crate) fn adopting_folder(self) -> Self {
+        Self {
+            is_amnesic: false,
+            reserved_until: 0,
+            ..self
+        }
+    }
+
     /// Whether the row must be written again: half of the reserved offsets are used, a purge has
     /// reset the offsets, or the page cache id has changed, as after a reboot.
     pub(crate) fn is_outdated(&self, next_offset: Option<u64>, options: &RecoveryOptions) -> bool {

@@ -1,5 +1,5 @@
 //! Saves what it can of the redo files when a node starts, if they are damaged or have writes for
-//! folders that are missing.
+//! folders that are missing or of another history.
 //!
 //! A lost record of a redo file may have had writes for any prepare log, so the node no longer
 //! knows what it acknowledged. The node applies every write that is left, and recovers from its
@@ -7,6 +7,7 @@
 //! up. Only nodes with peers have redo files.
 
 use biplane_journal::{DiskOp, DiskPath, Replay};
+use biplane_partition_plane::offline::OwnFolders;
 use biplane_partition_plane::recovery::kept_writes;
 use biplane_vsr::mutated;
 use tracing::{error, warn};
@@ -21,14 +22,15 @@ pub(super) fn salvage_redo_files(
     folder: &mut dyn Folder,
     name_suffix: u64,
 ) -> Result<Vec<DiskPath>, FileError> {
-    let Ok((replay, damage)) = Replay::salvage(folder.view()) else {
+    let own = OwnFolders::new(folder.view(), super::stored_history_id(folder.view()));
+    let Ok((replay, damage)) = Replay::salvage(&own) else {
         return Ok(Vec::new());
     };
     // These files are truncated, but only after their last write.
     for path in replay.shortened() {
         warn!(%path, "a redo file is cut off behind its last write; nothing is lost");
     }
-    let kept = kept_writes(&replay, folder.view())?;
+    let kept = kept_writes(&replay, &own)?;
     let mut lost = kept.damaged;
     for path in &lost {
         error!(%path, "kept writes are damaged or missing; this node recovers from its peers");
@@ -61,6 +63,22 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Res
     if !mutated!(RedoRemovedBeforeMark) {
         super::rejoin(folder)?;
     }
+    apply(replay, folder, |from| {
+        let to = folder::path(&format!("{from}.{name_suffix:016x}.fenced"));
+        DiskOp::Rename { from, to }
+    })?;
+    if mutated!(RedoRemovedBeforeMark) {
+        super::rejoin(folder)?;
+    }
+    Ok(())
+}
+
+/// Puts the writes of the redo files in place, and then gets rid of each file with `dispose`.
+pub(super) fn apply(
+    replay: &Replay,
+    folder: &mut dyn Folder,
+    dispose: impl Fn(DiskPath) -> DiskOp,
+) -> Result<(), FileError> {
     for (path, writes) in replay.writes() {
         for (offset, data) in writes {
             let write = DiskOp::Write {
@@ -78,16 +96,9 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Res
         folder::remove(folder, &[marker.as_str()])?;
     }
     for redo in replay.files() {
-        let (from, to) = (
-            redo.clone(),
-            folder::path(&format!("{redo}.{name_suffix:016x}.fenced")),
-        );
-        folder::execute(folder, DiskOp::Rename { from, to })?;
+        folder::execute(folder, dispose(redo.clone()))?;
         let path = redo.parent().unwrap_or_else(DiskPath::root);
         folder::execute(folder, DiskOp::SyncDir { path })?;
-    }
-    if mutated!(RedoRemovedBeforeMark) {
-        super::rejoin(folder)?;
     }
     Ok(())
 }

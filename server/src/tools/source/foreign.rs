@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use biplane_journal::{DiskPath, DiskView as _};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::offline::{uses_shared_commits, uses_tail_log};
 use biplane_partition_plane::{FolderOwner, History, Kinship};
@@ -10,6 +11,7 @@ use biplane_wire::GroupId;
 
 use crate::core::boot::stored_history_id;
 use crate::driver::storage::file_disk::FileView;
+use crate::tools::files::partition_folder;
 
 /// What was found in place of a partition's own folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,22 +20,38 @@ pub(in crate::tools) enum Foreign {
     Copy,
     /// Like `Copy`, from a node whose tail log or redo files may have had its newest ops.
     CopyAfterCrash,
+    /// Like `Copy`, with a prepare log whose newest writes may be in the redo files of its node.
+    CopyWithoutRedo,
     OtherPartition,
 }
 
 impl Foreign {
-    pub(in crate::tools) fn find(root: &Path, state: &MetadataState) -> BTreeMap<GroupId, Self> {
-        let files = FileView::of(root);
-        let history = History::with_id(stored_history_id(&files));
+    /// Returns what the partition folders in `files` are to the node whose data folder is `root`.
+    /// `lacks_redo` says that they were taken from a node of a cluster without its redo files.
+    pub(in crate::tools) fn find(
+        root: &Path,
+        files: &FileView,
+        state: &MetadataState,
+        lacks_redo: bool,
+    ) -> BTreeMap<GroupId, Self> {
+        let history = History::with_id(stored_history_id(&FileView::of(root)));
         let classified = state.topology().filter_map(|spec| {
-            let owner = FolderOwner::read(spec.group, &files)?;
+            let owner = FolderOwner::read(spec.group, files)?;
             let is_same = owner.created_revision == spec.created_revision
                 && owner.created_at == spec.created_at;
             let may_be_incomplete = || {
-                uses_tail_log(spec.group, spec.created_revision, &files)
-                    || uses_shared_commits(spec.group, &files)
+                uses_tail_log(spec.group, spec.created_revision, files)
+                    || uses_shared_commits(spec.group, files)
+            };
+            let has_prepare_log = || {
+                let folder = partition_folder(spec.group);
+                let log = DiskPath::new(&format!("{folder}/prepares-{}", spec.created_revision));
+                log.is_ok_and(|log| files.list(&log).is_ok_and(|it| !it.is_empty()))
             };
             let foreign = match history.compare(History::with_id(owner.history_id)) {
+                Kinship::Other if is_same && lacks_redo && has_prepare_log() => {
+                    Self::CopyWithoutRedo
+                }
                 Kinship::Other if is_same && may_be_incomplete() => Self::CopyAfterCrash,
                 Kinship::Other if is_same => Self::Copy,
                 Kinship::Other => Self::OtherPartition,
@@ -56,6 +74,11 @@ impl Foreign {
                 "its directory is a copy from a node that had not stopped cleanly, and may lack \
                  the newest messages and offsets, which are in streams/*.tail or commits/ of that \
                  node; start and stop that node, and copy the directory again"
+            }
+            Self::CopyWithoutRedo => {
+                "its directory is a copy from another history, and may lack the newest messages \
+                 and offsets, which are in commits/ of its node; move it back or away, and name \
+                 that node's data folder in `biplane recover adopt PARTITION --from DIR`"
             }
             Self::OtherPartition => {
                 "its directory is of another partition; put the right one back, or move it away"

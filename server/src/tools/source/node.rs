@@ -13,7 +13,7 @@ use biplane_journal::{
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, decode_snapshot};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
 use biplane_metadata_plane::{RECOVERY_MARK, find_damage};
-use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
+use biplane_partition_plane::offline::{Contents, Lack, OwnFolders, Sink, StoppedNode};
 use biplane_partition_plane::recovery::{NodeIdentity, kept_writes};
 use biplane_partition_plane::{CommitReplay, Log, REGISTRY_FILE};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
@@ -73,11 +73,12 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         .at(path)?;
     let migration = older::migration(path);
     let files: &dyn DiskView = &migration.view(&files);
-    let replay = Replay::read(files).unwrap_or_else(|error| {
+    let own = OwnFolders::new(files, boot::stored_history_id(files));
+    let replay = Replay::read(&own).unwrap_or_else(|error| {
         findings.push(Finding::new(Data, None, error));
         Replay::default()
     });
-    let kept = check_writes(&replay, files, &mut findings);
+    let kept = check_writes(&replay, &own, &mut findings);
     let with_kept = kept.view(files);
     let commits = check_commits(files, path.join(boot::CLEAN_STOP).exists(), &mut findings);
     let with_commits = commits.view(&with_kept);
@@ -112,7 +113,12 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let partitions = StoppedNode::open(identity, &view).with_page_cache_id(page_cache_id);
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
-    let foreign = Foreign::find(path, &metadata.state);
+    let foreign = Foreign::find(
+        path,
+        &FileView::of(path),
+        &metadata.state,
+        replica_count > 1,
+    );
     let stopped_cleanly = migration.trusts_clean_stop() && path.join(boot::CLEAN_STOP).exists();
     let of_tail = partitions.tail_damage();
     findings.extend(of_tail.map(|text| tail_finding(path, text, stopped_cleanly)));
