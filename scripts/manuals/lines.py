@@ -347,7 +347,7 @@ def backup(box: Sandbox) -> None:
     box.places["/copies/node-1"] = "copy"
     box.run("mv /var/lib/biplane/0 /copies/node-1")
     for flag in ["", "--drop-damaged-tails"]:
-        box.run(f"biplane restore /copies/node-1 {NODE.format(0)} {flag}")
+        box.run(f"biplane restore /copies/node-1 {NODE.format(0)} --jumps first {flag}")
         box.run("rm -r /var/lib/biplane/0")
     box.run(restore)
     box.run(f"{restore} --generation {older}", 1)

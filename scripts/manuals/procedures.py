@@ -54,7 +54,9 @@ class Procedure:
         if step not in self.steps:
             raise Broken(f"step {step} has no commands")
         self.left.discard(step)
-        return for_node(self.steps[step], replica)
+        # These sources record no restore, and a script has no terminal to be asked on.
+        text = self.steps[step].replace("biplane restore", "biplane restore --jumps first")
+        return for_node(text, replica)
 
     def run(self, step: int, replica: int = 0) -> str:
         printed = ""

@@ -14,6 +14,7 @@ mod failing_ops;
 mod harm;
 mod log;
 mod lost_batches;
+mod restores;
 mod scene;
 mod start;
 

@@ -6,6 +6,7 @@
 //!   pulse.json                   until when `backup --every` has found the cluster unchanged
 //!   generations/NAME.manifest    the manifests of earlier runs that are kept
 //!   superseded/N.manifest        those of the last runs of a feed, for its readers
+//!   restores/…                   an empty file for each node that was restored from the backup
 //!   metadata/HASH.snapshot       a metadata snapshot without sessions
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
 //!   messages/S-T-P/….batches.zst the same, compressed
@@ -23,6 +24,7 @@ mod compression;
 mod confirmation;
 pub(super) mod generations;
 pub(super) mod merged;
+pub(super) mod restores;
 pub(super) mod retention;
 pub(super) mod superseded;
 pub(super) mod sweep;
@@ -127,6 +129,10 @@ pub(super) struct Manifest {
     /// The id of the cluster's history. Earlier releases wrote none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<u64>,
+    /// The [place](Location::place) to which its run wrote, and where its restores are recorded.
+    /// Releases up to 0.8.0 write none, and record no restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) place: Option<u64>,
     /// The freeze of the cluster that spanned the whole run, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<String>,

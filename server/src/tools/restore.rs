@@ -5,8 +5,8 @@
 //! that a node can start. A plain restore is one round and the finish. A *standby* is a folder on
 //! which a *follower*, `restore --follow`, runs a round for each new generation.
 //!
-//! The result depends only on the source and on the node's identity. So nodes that are restored
-//! from one source start like a cluster that was stopped with nothing in flight.
+//! The result depends only on the source, its earlier restores and the node's identity. So nodes
+//! that are restored from one source start like a cluster that was stopped with nothing in flight.
 
 mod complete_generation;
 mod compression;
@@ -39,7 +39,7 @@ use clap::Args;
 
 use self::complete_generation::CompleteGeneration;
 use self::history::Direction;
-use self::jumps::{JUMPS_MAX, Jumps};
+use self::jumps::{Earlier, Wanted};
 use self::record::Record;
 use self::report::Report;
 use self::retry_limit::RetryLimit;
@@ -86,15 +86,17 @@ pub(super) struct RestoreArgs {
     #[arg(long, requires = "generation")]
     accept_loss: bool,
     /// New messages begin about N * 2^40 offsets later, so that running consumers skip none. Give
-    /// all nodes the same number, and a higher one than at the last restore from this backup
-    /// [default: 1; 0 for a final generation or a cleanly stopped single node]
+    /// all nodes the same number, and a higher one than any earlier restore from this source had.
+    /// `first` says that there was none [default: what the backup's record of restores asks for;
+    /// without a record the command asks]
     #[arg(
         long,
         value_name = "N",
-        value_parser = clap::value_parser!(u8).range(..=JUMPS_MAX),
+        value_parser = Wanted::parse,
+        overrides_with = "jumps",
         conflicts_with = "follow"
     )]
-    jumps: Option<u8>,
+    jumps: Option<Wanted>,
     /// Keep the folder up to date with the backup, as a standby, and delete from it what the backup
     /// no longer has. A run with --generation ends this one, and makes the folder ready to serve
     #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
@@ -171,6 +173,17 @@ enum RestoreError {
         .0.display(), .1
     )]
     NoSpace(PathBuf, String),
+    #[error(
+        "nothing was restored: earlier restores are unknown, because {0}. If this source was never \
+         restored, pass `--jumps first` on all nodes. Otherwise pass --jumps N, with a higher \
+         number than any of those restores has printed, or running consumers skip new messages"
+    )]
+    MayRepeat(String),
+    #[error(
+        "nothing was restored: the earlier restores from this backup have left no higher offsets. \
+         Pass --jumps N with a number that no running consumer has seen, or restart the consumers"
+    )]
+    NoJumpLeft,
     #[error("{0}. The standby stops, and keeps what it has")]
     Stopped(Box<RestoreError>),
 }
@@ -307,11 +320,13 @@ fn attempt(
     };
     let work = |source: Source<'_>| {
         check_order(node, record, &source, args)?;
+        let manifest = source.manifest().filter(|_| held.is_none());
+        let earlier = Earlier::find(node, manifest.map(|it| (location, it)), args)?;
         let target = Target::lock(node, location.folder(), Some(args.choice.timeout))?;
         copy_and_finish(
             Standby::open(node, target, budget(node))?,
             node,
-            &source,
+            (&source, &earlier),
             args,
             retry_limit,
         )
@@ -392,7 +407,7 @@ fn check_generation(
 fn copy_and_finish(
     mut standby: Standby,
     node: &Node,
-    source: &Source<'_>,
+    (source, earlier): (&Source<'_>, &Earlier),
     args: &RestoreArgs,
     retry_limit: &mut RetryLimit,
 ) -> Result<Attempt, RestoreError> {
@@ -416,6 +431,7 @@ fn copy_and_finish(
         }
         checked => checked?,
     }
+    standby.record.id = earlier.folder_id().or(standby.record.id);
     standby.target.begin(node)?;
     let mut left_out = Vec::new();
     let mut accept = |finding: &Finding| {
@@ -434,7 +450,7 @@ fn copy_and_finish(
     let finished = standby
         .round(node, source, Run::Finish(&mut accept), progress)
         .and_then(|outcome| {
-            let jumps = Jumps::of(source, &left_out, args);
+            let jumps = earlier.settle(source, &left_out, args);
             let written = finish::finish(&standby, node, source, outcome.contents, jumps.count)?;
             Ok((outcome.copied_bytes, jumps, written))
         });

@@ -5,9 +5,10 @@ mod s3;
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::files::FileError;
 
@@ -175,6 +176,23 @@ impl Location {
     /// The path of a folder to which `biplane backup` has never written.
     pub(super) fn other_folder(&self) -> Option<&Path> {
         self.folder().filter(|path| !folder::holds_backup(path))
+    }
+
+    /// A hash that differs for a copy of the backup. That of a folder does not depend on the path
+    /// by which a host reaches it.
+    pub(super) fn place(&self) -> u64 {
+        let identify = |path: &Path| {
+            let found = path.metadata().ok();
+            let born = found.as_ref().and_then(|it| it.created().ok());
+            let born = born.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            let inode = found.map_or(0, |it| it.ino());
+            format!("{inode} {} ", born.unwrap_or_default().as_nanos())
+        };
+        let text = match self {
+            Self::Folder(path) => identify(path) + &identify(&path.join(MARKER)),
+            Self::Bucket(address) => address.to_string(),
+        };
+        biplane_wire::xxh3(text.as_bytes())
     }
 
     /// Returns the full name of a file at this location, for messages.

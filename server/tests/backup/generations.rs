@@ -112,7 +112,7 @@ fn no_generation_overwrites_the_folder_of_a_plain_restore() {
     let target = Site::new(1);
     succeeds(&mut target.restore(0, &backup));
     // A follower that comes too late does not make it a standby.
-    succeeds(target.restore(0, &backup).arg("--follow"));
+    succeeds(&mut target.follow(0, &backup));
     let restored = files(&target.cluster.data(0));
     for name in names(&backup).iter().rev() {
         let told = ends_with(1, target.restore(0, &backup).args(["--generation", name]));

@@ -1,5 +1,6 @@
 //! A restore gives no offset of a lost message to a new one, and the gap counts as no messages.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -10,10 +11,19 @@ use iggy::prelude::IggyConsumer;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::site::{RESTORED, STREAM, Site, TOPICS, assert_says, messages, program, succeeds};
+use super::bucket::place;
+use super::finals::freeze;
+use super::mock_s3::{Fault, MockS3};
+use super::site::{
+    RESTORED, STREAM, Site, TOPICS, assert_says, ends_with, messages, program, succeeds,
+    through_shell,
+};
 use super::standby::{Follower, back_up, finish, limit_size, wait_for_removal};
+use crate::support::background::Background;
 use crate::support::bodies::topic_json;
 use crate::support::deployment::LIMIT;
+use crate::support::dev_cluster::text;
+use crate::support::files::copy_directory;
 use crate::support::ways::{Entry, Transport};
 use crate::support::{PASSWORD, USER, server, wait_until};
 
@@ -153,6 +163,121 @@ fn only_a_source_that_may_lack_messages_jumps_unless_a_flag_says_otherwise() {
     site.start();
     site.cluster.kill_all();
     assert_eq!(first_new_offset(&data, &[]), RESTORED);
+}
+
+/// Restores each node without `--jumps`, all at the same time. Returns the count of their jumps.
+fn restore_all(site: &Site, source: &Path, flags: &[&str]) -> u64 {
+    let start =
+        |node| Background::start(site.plain_restore(node, source).arg("--json").args(flags));
+    let running = Vec::from_iter(site.cluster.all().map(start));
+    let counts = BTreeSet::from_iter(running.into_iter().map(|restore| {
+        let told = restore.ends_with(0);
+        let report = told.lines().find(|line| line.starts_with('{')).unwrap();
+        serde_json::from_str::<Value>(report).unwrap()["jumps"].as_u64()
+    }));
+    assert_eq!(counts.len(), 1, "{counts:?}");
+    counts.first().unwrap().unwrap()
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn each_restore_from_a_backup_gives_out_new_offsets() {
+    let site = backed_up();
+    for (round, nodes) in (1..).zip([3, 3, 1]) {
+        let mut restored = Site::new(nodes);
+        assert_eq!(restore_all(&restored, &site.path("backup"), &[]), round);
+        restored.start();
+        restored.send(PLACE, 1, 10);
+        assert_eq!(offsets(&mut restored, 0, 0), [0, 1, 2, round * RESTORED]);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn the_record_counts_all_restores_but_rehearsals_and_repeated_finishes() {
+    let site = backed_up();
+    let backup = site.path("backup");
+    let jumps = |flags: &[&str]| restore_all(&Site::new(1), &backup, flags);
+    succeeds(site.backup(&backup).args(["--keep", "9"]));
+    let older = back_up(|| site.backup(&backup));
+    assert_eq!(
+        [jumps(&[]), jumps(&["--jumps", "5"]), jumps(&[])],
+        [1, 5, 6]
+    );
+    let told = succeeds(&mut Site::new(1).restore(0, &backup));
+    assert_says(&told, "restore all nodes with --jumps 7");
+
+    // The cluster has gone on, so none of those restores has replaced it.
+    freeze(&site, &[]);
+    let last = back_up(|| site.backup(&backup));
+    let standby = Site::new(1);
+    Follower::start(&standby, standby.plain_restore(0, &backup)).wait_to_have(&last);
+    for _ in 0..2 {
+        assert_eq!(restore_all(&standby, &backup, &["--generation", &last]), 0);
+    }
+    assert_eq!(jumps(&[]), 1);
+    assert_eq!(jumps(&["--generation", &older]), 7);
+    assert_eq!(jumps(&["--jumps", "64"]), 64);
+    let told = ends_with(1, &mut Site::new(1).plain_restore(0, &backup));
+    assert_says(&told, "no higher offsets");
+    succeeds(&mut program("verify", &backup));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_source_that_cannot_know_its_restores_needs_an_answer() {
+    let mut site = backed_up();
+    let (backup, copy) = (site.path("backup"), site.path("copy"));
+    freeze(&site, &[]);
+    let name = back_up(|| site.backup(&backup));
+    let s3 = MockS3::start();
+    succeeds(&mut s3.serves(site.backup(place())));
+    site.cluster.stop_all();
+    copy_directory(&backup, &copy);
+    let standby = Site::new(1);
+    let follower = Follower::start(&standby, standby.plain_restore(0, &backup));
+    follower.wait_to_have(&name);
+
+    let jumps = |site: &Site| succeeds(&mut s3.serves(site.plain_restore(0, place())));
+    assert_says(&jumps(&Site::new(1)), "Jumps: 0");
+    assert_says(&jumps(&Site::new(1)), "Jumps: 1");
+    s3.inject(|request| {
+        if request.is("PUT", "") {
+            Fault::Status(403, "AccessDenied")
+        } else {
+            Fault::None
+        }
+    });
+    let sources = [
+        &copy,
+        &site.cluster.data(0),
+        &standby.cluster.data(0),
+        place(),
+    ];
+    for source in sources {
+        let target = Site::new(1);
+        let restore = || s3.serves(target.plain_restore(0, source));
+        assert_says(&ends_with(1, &mut restore()), "pass `--jumps first`");
+        assert!(!target.cluster.data(0).join("metadata").exists());
+        let told = succeeds(restore().args(["--jumps", "first"]));
+        assert_says(&told, "from this source --jumps 1");
+    }
+    for (answer, outcome) in [
+        ("no", "Jumps: 0"),
+        ("2", "Jumps: 3"),
+        ("yes", "nothing was"),
+    ] {
+        let target = Site::new(1);
+        let line = format!(r#"echo {answer} | SHELL=/bin/sh script -qec "$0 $*" /dev/null"#);
+        let screen = through_shell(&line, &target.plain_restore(0, &copy)).output();
+        assert_says(&text(&screen.unwrap()), outcome);
+    }
+    let mut finish = standby.plain_restore(0, &site.path("lost"));
+    assert_says(
+        &ends_with(1, finish.args(["--generation", &name])),
+        "--jumps first",
+    );
+    succeeds(finish.args(["--jumps", "first"]));
 }
 
 #[test]

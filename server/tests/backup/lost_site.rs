@@ -148,9 +148,9 @@ impl Scene {
     }
 
     fn start_follower(&mut self, standby: usize) {
-        let mut restore = self.successor.restore(standby, &self.store);
+        let mut restore = self.successor.follow(standby, &self.store);
         restore.envs(self.power.variables(&self.successor.cluster.data(standby)));
-        self.followers[standby] = Some(Background::start(restore.arg("--follow")));
+        self.followers[standby] = Some(Background::start(&mut restore));
     }
 
     /// Notes the highest claim, and returns the lowest.

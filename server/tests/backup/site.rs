@@ -25,6 +25,8 @@ pub(crate) const TOPICS: [&str; 2] = ["persisted", "replicated"];
 pub(crate) const PARTITIONS: u32 = 3;
 /// The offset of the first message after a restore.
 pub(crate) const RESTORED: u64 = 1 << 40;
+/// The flag which says that a source was never restored.
+pub(super) const FIRST: &str = "--jumps=first";
 const NOT_ACCEPTED: u32 = 58;
 
 /// All that a node serves, by the path at which it does.
@@ -289,7 +291,21 @@ impl Site {
         command
     }
 
+    /// `biplane restore` for a cluster that has no consumer of any earlier restore.
     pub(crate) fn restore(&self, node: usize, source: &Path) -> Command {
+        let mut command = self.plain_restore(node, source);
+        command.arg(FIRST);
+        command
+    }
+
+    pub(crate) fn follow(&self, node: usize, source: &Path) -> Command {
+        let mut command = self.plain_restore(node, source);
+        command.arg("--follow");
+        command
+    }
+
+    /// `biplane restore` with only the arguments of the node's `serve`.
+    pub(crate) fn plain_restore(&self, node: usize, source: &Path) -> Command {
         let mut command = program("restore", source);
         command
             .arg("--config")
@@ -383,13 +399,17 @@ pub(crate) fn through_shell(script: &str, command: &Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", script]);
     shell.arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
+    with_environment_of(command, shell)
+}
+
+pub(super) fn with_environment_of(model: &Command, mut command: Command) -> Command {
+    for (name, value) in model.get_envs() {
         match value {
-            Some(value) => shell.env(name, value),
-            None => shell.env_remove(name),
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
         };
     }
-    shell
+    command
 }
 
 /// Runs a command and kills it in the write that takes a file beyond 256 KiB.

@@ -12,7 +12,8 @@ use super::bucket::place;
 use super::compressed::{COMPRESS, ending_with};
 use super::mock_s3::{Fault, MockS3};
 use super::site::{
-    STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, listed, succeeds,
+    FIRST, STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, listed, succeeds,
+    with_environment_of,
 };
 use crate::support::background::KillOnDrop;
 use crate::support::bodies::retention_json;
@@ -28,9 +29,12 @@ pub(crate) struct Follower {
 
 impl Follower {
     /// `restore` is the command for node 0 of `target`.
-    pub(crate) fn start(target: &Site, mut restore: Command) -> Self {
+    pub(crate) fn start(target: &Site, restore: Command) -> Self {
         let log = target.path("follower.log");
         let file = File::create(&log).unwrap();
+        let mut follow = Command::new(restore.get_program());
+        follow.args(restore.get_args().filter(|it| *it != FIRST));
+        let mut restore = with_environment_of(&restore, follow);
         restore.arg("--follow");
         restore.stdout(file.try_clone().unwrap()).stderr(file);
         let child = KillOnDrop(restore.spawn().unwrap());
@@ -263,10 +267,7 @@ fn a_standby_stops_at_another_history_or_an_unreadable_manifest_and_deletes_noth
     let streams = target.cluster.data(0).join("streams");
     let held = files(&streams);
     let assert_stops = |words: &str| {
-        assert_says(
-            &ends_with(1, target.restore(0, &backup).arg("--follow")),
-            words,
-        );
+        assert_says(&ends_with(1, &mut target.follow(0, &backup)), words);
         assert!(files(&streams) == held, "the standby has changed");
     };
     flip(&backup.join("backup.manifest"), 100);
@@ -309,7 +310,7 @@ fn each_slip_around_a_finish_is_refused_or_harmless() {
     let first = back_up(|| site.backup(&backup));
     let mut follower = Follower::start(&target, target.restore(0, &backup));
     follower.wait_to_have(&first);
-    let follow = |target: &Site, code| ends_with(code, target.restore(0, &backup).arg("--follow"));
+    let follow = |target: &Site, code| ends_with(code, &mut target.follow(0, &backup));
     assert_says(&follow(&target, 1), "in use");
     assert_says(&ends_with(1, &mut target.restore(0, &backup)), &first);
     ends_with(1, &mut finish(&target, 0, &backup, "20200101T000000Z-9"));

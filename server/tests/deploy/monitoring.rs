@@ -97,7 +97,7 @@ fn standby_gauges(site: &Site) -> String {
     let backup = site.path("backup");
     succeeds(&mut site.backup(&backup));
     let target = Site::new(1);
-    let mut follower = Background::start(target.restore(0, &backup).arg("--follow"));
+    let mut follower = Background::start(&mut target.follow(0, &backup));
     follower.wait_for("has generation", 1);
     std::fs::read_to_string(target.cluster.data(0).join("standby.prom")).unwrap()
 }

@@ -351,7 +351,7 @@ fn standby_follows(release: &str) {
     source.cluster = open(&format!("cluster-{release}.tar.gz"), &TOPICS, Setup::new(3));
     let mut site = with_standbys(release, 1);
     let backup = site.path("backup");
-    let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
+    let mut follower = Background::start(&mut site.follow(0, &backup));
     follower.wait_for("has generation", 1);
     let chunks = files(&backup.join("messages"));
     let told = succeeds(&mut source.backup(&backup));
@@ -370,7 +370,7 @@ pub(crate) fn a_standby_of_23503f6_is_whole_after_one_round(_: Variation) {
     let site = with_standbys("23503f6", 3);
     let backup = site.path("backup");
     let name = listed(&mut program("backup", &backup)).remove(0);
-    let mut follower = Background::start(site.restore(0, &backup).arg("--follow"));
+    let mut follower = Background::start(&mut site.follow(0, &backup));
     follower.wait_for("Copied: 0 B", 1);
     drop(follower);
     std::fs::remove_dir_all(&backup).expect("a folder");

@@ -104,6 +104,8 @@ pub(crate) struct Variation {
     pub(crate) is_aged: bool,
     /// The wrong folders on which the operator starts nodes once, when the cluster is idle.
     pub(crate) mixup: Option<Mixup>,
+    /// The cluster has the default name, so its nodes open what `biplane restore` writes.
+    pub(crate) is_named: bool,
     /// A setting that one start of one node has wrong.
     pub(crate) slip: Option<Slip>,
 }
@@ -142,6 +144,7 @@ impl Default for Variation {
             disk_speed: None,
             is_aged: false,
             mixup: None,
+            is_named: false,
             slip: None,
         }
     }
@@ -257,6 +260,7 @@ impl Variation {
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
             "majority" => self.boots_with_majority = truth()?,
+            "named" => self.is_named = truth()?,
             "front" => self.has_front = truth()?,
             "operator" => self.has_operator = truth()?,
             "mixup" => {

@@ -76,7 +76,7 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     } else {
         &DEFAULTS
     };
-    let mut setup = Setup::of_node(keys, identity(config, nodes), root, host);
+    let mut setup = Setup::of_node(keys, identity(config, variation, nodes), root, host);
     setup.metadata_options.first_boot_waits_for_all &= !variation.boots_with_majority;
     shrink_sizes(&mut setup, config, variation);
     // The budget caps the new sizes as it did the old ones.
@@ -91,14 +91,18 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     setup
 }
 
-fn identity(config: &PlanesConfig, nodes: u8) -> Identity {
+fn identity(config: &PlanesConfig, variation: &Variation, nodes: u8) -> Identity {
     let single = Identity::new(&DEFAULTS, None).expect("one node");
     let member = |replica| Member {
         replica: ReplicaId(replica),
         ..single.own().clone()
     };
     Identity {
-        cluster: cluster(),
+        cluster: if variation.is_named {
+            single.cluster
+        } else {
+            cluster()
+        },
         replica: ReplicaId(config.replica),
         roster: (0..nodes).map(member).collect(),
         clustered: config.replica_count > 1,

@@ -15,8 +15,10 @@ use super::contents::{Contents, topics_of};
 use super::harm::{Case, Harm};
 use super::scene::{Ending, Scene};
 
-const ROOT_USER: &str =
-    "iggy\n$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
+pub(super) const PASSWORD: &str = "root-password";
+pub(super) const ROOT_USER: &str = "iggy\n$argon2id$v=19$m=8,t=1,p=1$c2FsdC1vZi10aGUtcm9vdA$\
+                         QLQEuCelvNU12pYeU2IFaH/J4bccl90ZeLV0wrz8FO4\n";
+const RESTORE: [&str; 4] = ["restore", "copy", "--data=restored", "--jumps=first"];
 /// The files that the driver of a real node adds to those of the core.
 const DRIVER_FILES: [(&str, &str); 3] = [
     ("biplane.lock", ""),
@@ -28,7 +30,7 @@ const DRIVER_FILES: [(&str, &str); 3] = [
 const REPLICATED: &str = "streams/0/topics/0/partitions/0/";
 
 /// `cargo test --workspace` builds the server beside this test.
-fn program() -> PathBuf {
+pub(super) fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
     // This test is PROFILE/build/PACKAGE/HASH/out/NAME.
     let built = test.ancestors().nth(5).expect("a profile").join("biplane");
@@ -36,7 +38,7 @@ fn program() -> PathBuf {
 }
 
 /// The exit code and all output.
-fn run(directory: &Path, arguments: &[&str]) -> (Option<i32>, String) {
+pub(super) fn run(directory: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(program());
     let output = command.args(arguments).current_dir(directory).output();
     let output = output.expect("the server is built: use --workspace, or scripts/test-thorough");
@@ -51,7 +53,7 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
     let directory = directory.path();
     write(&directory.join("copy"), folder, case);
     let (verified, report) = run(directory, &["verify", "copy"]);
-    let (restored, refusal) = run(directory, &["restore", "copy", "--data", "restored"]);
+    let (restored, refusal) = run(directory, &RESTORE);
     if !matches!((verified, restored), (Some(0 | 1 | 3), Some(0 | 1))) {
         return Some(format!("a command crashes: {report} {refusal}"));
     }
@@ -79,12 +81,10 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
 
 /// Runs both commands on an undamaged folder. Returns what the restored one has, or their alarm.
 pub(super) fn restore_intact(folder: &Entries) -> Result<Contents, String> {
-    let directory = copy_intact(folder);
+    let directory = temporary_directory();
     let directory = directory.path();
-    for command in [
-        &["verify", "copy"][..],
-        &["restore", "copy", "--data", "restored"],
-    ] {
+    write_intact(&directory.join("copy"), folder);
+    for command in [&["verify", "copy"][..], &RESTORE] {
         match run(directory, command) {
             (Some(0), _) => {}
             (code, text) => return Err(format!("{} exits {code:?}: {text}", command[0])),
@@ -93,22 +93,7 @@ pub(super) fn restore_intact(folder: &Entries) -> Result<Contents, String> {
     Ok(read_restored(&directory.join("restored")))
 }
 
-/// The exit code and the output of `biplane verify` on a folder.
-pub(super) fn verify(folder: &Entries) -> (Option<i32>, String) {
-    run(copy_intact(folder).path(), &["verify", "copy"])
-}
-
-fn copy_intact(folder: &Entries) -> tempfile::TempDir {
-    let directory = temporary_directory();
-    let case = Case {
-        path: String::new(),
-        harm: Harm::Nothing,
-    };
-    write(&directory.path().join("copy"), folder, &case);
-    directory
-}
-
-fn temporary_directory() -> tempfile::TempDir {
+pub(super) fn temporary_directory() -> tempfile::TempDir {
     // A restore syncs each of its files, which takes no time in memory.
     let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     directory.expect("a temporary directory")
@@ -127,6 +112,14 @@ fn hits_unrecorded_end(scene: &Scene, case: &Case) -> bool {
             Harm::CutInHalf | Harm::CutLastByte | Harm::FlipLast | Harm::EraseEnd
         )
         && folder.keys().rfind(is_segment) == Some(&case.path)
+}
+
+pub(super) fn write_intact(root: &Path, folder: &Entries) {
+    let case = Case {
+        path: String::new(),
+        harm: Harm::Nothing,
+    };
+    write(root, folder, &case);
 }
 
 fn write(root: &Path, folder: &Entries, case: &Case) {
@@ -184,4 +177,11 @@ fn read_restored(root: &Path) -> Contents {
         }
     }
     contents
+}
+
+/// The exit code and the output of `biplane verify` on a folder.
+pub(super) fn verify(folder: &Entries) -> (Option<i32>, String) {
+    let directory = temporary_directory();
+    write_intact(&directory.path().join("copy"), folder);
+    run(directory.path(), &["verify", "copy"])
 }

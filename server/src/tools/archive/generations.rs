@@ -39,7 +39,7 @@ impl Generation {
             .ok_or_else(|| "not a name that `biplane backup --list` shows".to_owned())
     }
 
-    pub(super) fn number(&self) -> u64 {
+    pub(in crate::tools) fn number(&self) -> u64 {
         self.number
     }
 

@@ -204,6 +204,7 @@ fn attempt(
         used_keys: client.keys(),
         restores: &earlier.restores | &client.restores(),
         history: client.history().id,
+        place: Some(archive.location().place()),
         // Otherwise a feed would push out the generations of nightly runs within minutes.
         is_interim: plan.is_feed && plan.keep.is_none() && freeze.is_none(),
         superseded: if plan.replace || plan.effort == Effort::SpaceSaving {

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::complete_generation::CompleteGeneration;
+use super::jumps::Earlier;
 use super::retry_limit::RetryLimit;
 use super::round::Standby;
 use super::space::Budget;
@@ -59,13 +60,16 @@ pub(super) fn finish(
         complete.record_latest(latest);
     }
     check_loss(&complete.manifest, complete.later(), args)?;
-    if from_folder(node, args, latest.as_ref(), OwnDamage::LeaveToSource)? {
+    let backup = latest.as_ref().map(|_| (location, &complete.manifest));
+    let earlier = Earlier::find(node, backup, args)?;
+    let known = (latest.as_ref(), &earlier);
+    if from_folder(node, args, known, OwnDamage::LeaveToSource)? {
         return Ok(());
     }
     match from_source(node, location, args) {
         Err(error @ (RestoreError::Source(_) | RestoreError::InsideSource(_))) => {
             words::complain(format_args!("the standby cannot be repaired: {error}"));
-            let is_finished = from_folder(node, args, latest.as_ref(), OwnDamage::Read)?;
+            let is_finished = from_folder(node, args, known, OwnDamage::Read)?;
             is_finished.then_some(()).ok_or(error)
         }
         other => other,
@@ -77,7 +81,7 @@ pub(super) fn finish(
 fn from_folder(
     node: &Node,
     args: &RestoreArgs,
-    latest: Option<&Manifest>,
+    (latest, earlier): (Option<&Manifest>, &Earlier),
     own_damage: OwnDamage,
 ) -> Result<bool, RestoreError> {
     let target = Target::lock(node, None, Some(args.choice.timeout))?;
@@ -95,7 +99,7 @@ fn from_folder(
     copy_and_finish(
         standby,
         node,
-        &reader.source()?,
+        (&reader.source()?, earlier),
         args,
         &mut RetryLimit::default(),
     )?;

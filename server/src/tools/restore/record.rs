@@ -34,6 +34,9 @@ pub(super) type PartitionRecords = BTreeMap<u64, PartitionRecord>;
 pub(super) struct Record {
     /// `--follow` has run on the folder, so its content is kept after any failure.
     pub(super) is_followed: bool,
+    /// Names this folder among the [restores](crate::tools::archive::restores) of its backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) id: Option<u64>,
     /// Whether the format is [`FORMAT_COMPRESSED`].
     #[serde(skip)]
     pub(super) may_have_compressed: bool,

@@ -120,21 +120,29 @@ impl Report<'_> {
 
     /// Says which offsets new messages get, and what that means for running consumers.
     fn numbering(&self) -> String {
-        let Jumps { count, is_lossless } = self.jumps;
-        let again = format!(
-            "If an earlier restore from this source has taken messages, restore all nodes with a \
-             higher --jumps than it had, such as {}.",
-            count + 1
-        );
+        let count = self.jumps.count;
+        let again = match self.jumps.recorded_min {
+            None => format!(
+                "No backup has recorded this restore, so give the next one from this source \
+                 --jumps {}.",
+                count + 1
+            ),
+            Some(least) if least > count.into() => format!(
+                "But the backup records an earlier restore. If that has taken messages, restore \
+                 all nodes with --jumps {least}."
+            ),
+            Some(_) => "The backup has recorded that, so the next restore jumps further.".into(),
+        };
+        let jumps = format!("Jumps: {count}, which all nodes must print alike.");
         if count > 0 {
-            let lowest = self.written.next_offsets.values().min();
+            let lowest = self.written.next_offsets.values().min().unwrap_or(&0);
             return format!(
-                "New messages begin at offset {} or above, so running consumers skip none. {again}",
-                lowest.unwrap_or(&0)
+                "{jumps} New messages begin at offset {lowest} or above, so running consumers \
+                 skip none. {again}"
             );
         }
-        if is_lossless {
-            return format!("New messages continue the offsets of the source. {again}");
+        if self.jumps.is_lossless {
+            return format!("{jumps} New messages continue the offsets of the source. {again}");
         }
         "The offsets of lost messages may be given out again, because --jumps is 0. So restart \
          every consumer that has read beyond the source, before producers send."
