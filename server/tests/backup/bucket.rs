@@ -32,11 +32,13 @@ fn a_bucket_takes_a_backup_and_gives_it_back() {
     assert_eq!(last.unwrap().1, format!("{prefix}backup.manifest"));
     assert_eq!(s3.keys("/leases/"), [""; 0]);
 
-    // A reader needs no right to write.
+    // A reader writes only the record of a restore.
     succeeds(&mut s3.serves(program("verify", place)));
     let content = site.content(0);
     Site::restored_with(1, place, |restore| s3.configure(restore)).assert_holds(&content);
-    assert!(s3.state().served.iter().all(|(method, _)| method == "GET"));
+    let is_allowed =
+        |(method, key): &(String, String)| method == "GET" || key.contains("/restores/");
+    assert!(s3.state().served.iter().all(is_allowed));
 
     s3.state().served.clear();
     let told = succeeds(s3.serves(site.backup(place)).arg("--quick"));

@@ -56,6 +56,7 @@ fn what_a_purge_erased_is_restored_from_an_earlier_generation() {
     ends_with(2, site.backup(&backup).args(["--keep", "0"]));
 
     succeeds(site.backup(&backup).args(["--keep", "1"]));
+    fs::remove_dir_all(backup.join("restores")).unwrap();
     assert_eq!(files(&backup).len(), 3 + 3);
     assert!(manifest().starts_with("biplane-backup 1 "));
 }

@@ -116,7 +116,8 @@ fn readers_that_outlast_their_generation_go_on_with_the_latest_and_only_read() {
         assert_says(&reader.ends_with(0), "Going on with the latest");
     }
     let served = s3.state().served.clone();
-    assert!(served.iter().all(|(method, _)| method == "GET"));
+    let mut changes = served.iter().filter(|(method, _)| method != "GET");
+    assert!(changes.all(|(_, key)| key.contains("/restores/")));
     assert_eq!(served.iter().filter(|(_, key)| *key == kept).count(), 2);
     target.start();
     target.assert_holds(&site.content(0));
