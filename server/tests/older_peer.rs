@@ -2,6 +2,7 @@
 
 mod backup;
 mod node;
+mod purges;
 mod queues;
 mod refills;
 

@@ -36,6 +36,7 @@
 //! | `heartbeats` | whether reports replace most heartbeats of idle partitions |
 //! | `incarnations` | when a partition with a reused id may use a link |
 //! | `clock` | which time the node uses if its own clock is wrong |
+//! | `beside_iggy` | which purges and creations are refused while a node runs Apache Iggy |
 //!
 //! # An example
 //!
@@ -96,6 +97,7 @@
 //!
 //! `docs/protocol/agreement.md` has the rules in full.
 
+pub(crate) mod beside_iggy;
 mod clock;
 mod commands;
 mod conversions;
@@ -119,6 +121,7 @@ use biplane_partition_plane::{Conditions, Coordination, DiskPace, History, PeerR
 use biplane_vsr::{ReplicaSet, mutated};
 use biplane_wire::{Command, ReplicaId};
 
+use self::beside_iggy::DeletedPartitions;
 use self::clock::Clock;
 pub(super) use self::conversions::ConversionReport;
 use self::conversions::Conversions;
@@ -166,6 +169,7 @@ pub(super) struct Agreement {
     heartbeats: CoalescedHeartbeats,
     incarnations: Incarnations,
     clock: Clock,
+    deleted_partitions: DeletedPartitions,
 }
 
 impl Agreement {
@@ -192,6 +196,7 @@ impl Agreement {
             heartbeats: CoalescedHeartbeats::default(),
             incarnations: Incarnations::new(view_floor),
             clock: Clock::default(),
+            deleted_partitions: DeletedPartitions::default(),
         }
     }
 
@@ -359,6 +364,9 @@ impl Agreement {
             self.conversions.on_topology_change();
         }
         self.incarnations.on_topology_change(change);
+        let iggy_nodes = self.iggy_nodes();
+        self.deleted_partitions
+            .on_topology_change(change, iggy_nodes);
     }
 
     /// Records that a client's message may get this timestamp.

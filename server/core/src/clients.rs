@@ -99,6 +99,7 @@ pub use offsets::{AS_MANAGER, BEFORE_START};
 pub use on_behalf::END_ACCESS;
 pub(super) use pending::Pending;
 pub use resolve::partition_contexts;
+pub(super) use resolve::partitions_of_topic;
 pub use revoked_sessions::LoginCounts;
 pub(super) use revoked_sessions::count_logins;
 pub use sends::send_target;

@@ -21,6 +21,7 @@ mod answer;
 mod ask;
 mod audit;
 mod authenticate;
+mod beside_iggy;
 mod call;
 mod context;
 mod cors;

@@ -27,6 +27,7 @@ use super::session::{Bound, Protocol, Request, RequestInfo};
 use super::step::{FeatureGate, Refusal, Served, Step, Work, header_for_plane};
 use super::{audit_events, on_behalf, options, purges, token_lifetime};
 use crate::agreement::Feature;
+use crate::agreement::beside_iggy::PURGE_REFUSAL;
 use crate::io::{Job, JobResult};
 use crate::shard::{Answer, Question};
 use crate::traces;
@@ -123,6 +124,13 @@ fn check_and_submit(
     }
     if step.metadata.begins_conversion(operation, body) {
         step.require_feature(Feature::Conversions, ErrorCode::InvalidOptionValue)?;
+    }
+    if matches!(operation, Operation::PurgeStream | Operation::PurgeTopic)
+        && !step.agreement.iggy_nodes().is_empty()
+    {
+        // The client protocol has only a code, so the log names the way out.
+        tracing::warn!("{PURGE_REFUSAL}");
+        return Err(ErrorCode::FeatureUnavailable.into());
     }
     // An administrator's request may act on the password, tokens or access of another user.
     let target_user = on_behalf::target_user(&info, body);

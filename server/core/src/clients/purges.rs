@@ -11,8 +11,7 @@ use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, RequestHe
 
 use super::resolve::{partitions_of_stream, partitions_of_topic};
 use super::session::{Request, RequestInfo};
-use super::step::{FeatureGate, Step};
-use crate::agreement::Feature;
+use super::step::Step;
 use crate::shard::{Answer, Question};
 
 /// Returns the partitions that a purge names, or `None` once their stream or topic is gone.
@@ -32,13 +31,8 @@ pub(super) fn on_purge_committed(
     frame: Typed<RequestHeader>,
     reply: Message,
 ) {
-    let markers = step.agreement.feature_gate(Feature::PurgeMarkers);
-    // A single node has applied the purge by now, and an Apache Iggy primary writes no marker. In
-    // both cases there is nothing to wait for.
-    if step.policy.identity.replica_count() == 1
-        || biplane_vsr::mutated!(PurgeAnsweredEarly)
-        || matches!(markers, FeatureGate::ClosedBy(_))
-    {
+    // A single node has applied the purge by now.
+    if step.policy.identity.replica_count() == 1 || biplane_vsr::mutated!(PurgeAnsweredEarly) {
         return step.pass_on(info, reply, true);
     }
     // The request is queued, so that the shards get the purge before they are asked about it.

@@ -234,7 +234,7 @@ fn consumer_key(
 }
 
 /// Returns the group ids of a topic's partitions.
-pub(super) fn partitions_of_topic(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
+pub(crate) fn partitions_of_topic(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
     let ids = topic.partitions.iter().map(|partition| partition.id);
     ids.filter_map(move |id| GroupId::partition(stream, topic.id, id))
 }

@@ -106,6 +106,9 @@ impl Web {
         if (is_behind || caller.is_provisional) && !route.endpoint.is_diagnostic() {
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
+        if let Err(refusal) = self.refuse_beside_iggy(route.endpoint, call).await {
+            return refusal;
+        }
         match place_of(route, &call.head) {
             ServedBy::Primary if self.is_follower() && is_for_primary => {
                 let forwards = self.forwards() && (!get || asks_for_linearizable(&call.head));

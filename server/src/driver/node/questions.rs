@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use biplane_wire::{ErrorCode, GroupId, ReplicaId};
+use biplane_wire::{ErrorCode, GroupId, Operation, ReplicaId};
 
 use super::Node;
 use super::limit_gauges::{self, PeerQueues};
@@ -82,6 +82,7 @@ impl Node {
         match question {
             Question::Report { .. }
             | Question::Groups { .. }
+            | Question::BesideIggy(Operation::PurgeStream | Operation::PurgeTopic, ..)
             | Question::Usage(..)
             | Question::Topics(..)
             | Question::Consumers(..)
@@ -162,6 +163,14 @@ impl Node {
                 let found =
                     user.and_then(|it| members::describe(metadata, it.id, &path, created_at));
                 let _ = answer.try_send(Ok(found));
+            }
+            Question::BesideIggy(operation, stream, topic, answer) => {
+                let topic = topic.as_ref().and_then(OwnedIdentifier::get);
+                let check = |it| {
+                    self.core
+                        .refusal_beside_iggy(operation, &it, topic.as_ref())
+                };
+                let _ = answer.try_send(stream.get().map_or(Ok(None), check));
             }
             Question::Contexts {
                 stream,

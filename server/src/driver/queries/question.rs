@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use biplane_metadata_plane::options::Durability;
 use biplane_metadata_plane::{MetadataPlane, TokenMark};
 use biplane_wire::v12::Context;
-use biplane_wire::{ErrorCode, Identifier, Name, ReplicaId};
+use biplane_wire::{ErrorCode, Identifier, Name, Operation, ReplicaId};
 use parking_lot::Mutex;
 
 use super::shared_time::SharedTime;
@@ -122,6 +122,13 @@ pub(crate) enum Question {
         created_at: Option<u64>,
         answer: Sender<Result<Option<String>, ErrorCode>>,
     },
+    /// Why is this operation on a stream, or on one of its topics, refused beside Apache Iggy?
+    BesideIggy(
+        Operation,
+        OwnedIdentifier,
+        Option<OwnedIdentifier>,
+        Sender<Result<Option<&'static str>, ErrorCode>>,
+    ),
     /// The contexts of a topic's partitions, or of `only` one.
     Contexts {
         stream: OwnedIdentifier,

@@ -58,8 +58,6 @@ pub(crate) enum Feature {
     TimedRoutes,
     /// Clients can log in with version 0.12 of the client protocol.
     ClientProtocol12,
-    /// A purge is answered only after its partitions have committed it.
-    PurgeMarkers,
     /// Nodes send barriers, which separate the incarnations of a partition on a link.
     Barriers,
     /// State transfer starts as soon as a peer answers that its log lacks the ops (`RangeEvicted`),
@@ -95,7 +93,7 @@ impl Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 25] = [
+    pub(super) const ALL: [Self; 24] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -118,7 +116,6 @@ impl Feature {
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
-        Self::PurgeMarkers,
         Self::Barriers,
         Self::EagerTransfers,
     ];
@@ -156,7 +153,6 @@ impl Feature {
             Self::DeepPipelines    => ("deep pipelines",       Roster),
             Self::TimedRoutes      => ("timed routes",         Majority),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected),
-            Self::PurgeMarkers     => ("purge markers",        Connected),
             Self::Barriers         => ("barriers",             Link),
             Self::EagerTransfers   => ("eager transfers",      Link),
         }
