@@ -231,10 +231,12 @@ impl Agreement {
         self.features.gate(feature)
     }
 
-    /// Whether some node ran Apache Iggy when it was last seen, even if it is down now.
-    pub(super) fn has_apache_iggy(&self) -> bool {
-        let mut builds = self.features.record().builds();
-        builds.any(|(_, build)| build == Level(0))
+    /// Returns the peers that last ran Apache Iggy. One that is down counts, because it would learn
+    /// of a purge late.
+    pub(super) fn iggy_nodes(&self) -> ReplicaSet {
+        let record = self.features.record();
+        self.peers
+            .matching(|peer| record.builds().any(|build| build == (peer.id, Level(0))))
     }
 
     /// Returns the feature level, and what keeps it from rising, for `biplane status`.

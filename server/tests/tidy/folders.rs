@@ -28,7 +28,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "LOG_TARGET small_file report peers",
             // The subjects.
             "features history freeze settings disk_health leadership heartbeats incarnations clock",
-            "conversions",
+            "conversions beside_iggy",
             "Agreement",
             // Operator commands, and the calls from the core.
             "commands routing",

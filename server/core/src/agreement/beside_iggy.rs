@@ -14,7 +14,6 @@ use biplane_vsr::ReplicaSet;
 use biplane_wire::{ErrorCode, GroupId, Identifier, Operation};
 
 use crate::Core;
-use crate::level::Level;
 
 /// Why a purge is refused, and the way out.
 pub(crate) const PURGE_REFUSAL: &str = "A purge could delete later messages while a node runs \
@@ -37,16 +36,6 @@ impl DeletedPartitions {
             }
             _ => {}
         }
-    }
-}
-
-impl super::Agreement {
-    /// Returns the peers that last ran Apache Iggy. One that is down counts, because it would learn
-    /// of a purge late.
-    pub(crate) fn iggy_nodes(&self) -> ReplicaSet {
-        let record = self.features.record();
-        self.peers
-            .matching(|peer| record.builds().any(|build| build == (peer.id, Level(0))))
     }
 }
 
