@@ -85,7 +85,8 @@ pub(crate) fn members(metadata: &MetadataPlane, sessions: &Sessions) -> Vec<Memb
 /// partitions for ever. Without a quorum no logout can commit, and none is returned.
 pub(crate) fn members_to_log_out(step: &Step<'_>) -> Vec<(ClientId, u64)> {
     let (metadata, sessions) = (step.metadata, &*step.sessions);
-    if !(sessions.is_draining() && step.agreement.has_apache_iggy() && metadata.reaches_quorum()) {
+    let has_iggy = || !step.agreement.iggy_nodes().is_empty();
+    if !(sessions.is_draining() && has_iggy() && metadata.reaches_quorum()) {
         return Vec::new();
     }
     let of_this_node = |client| {
