@@ -114,7 +114,7 @@ fn three_nodes_run_as_printed_and_reload_renewed_certificates() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_node_grows_to_three_with_the_ca_and_the_password_that_its_clients_have() {
-    let desk = Desk(TestFolder::new());
+    let desk = Desk(TestFolder::new(), Vec::new());
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
     let port = HeldPorts::any(5).ports[0];
     let mut single = desk.set_up_at(&hosts[..1], port);
@@ -151,7 +151,7 @@ fn a_node_grows_to_three_with_the_ca_and_the_password_that_its_clients_have() {
 
 #[test]
 fn a_new_folder_keeps_the_names_and_a_changed_password_of_an_earlier_one() {
-    let desk = Desk(TestFolder::new());
+    let desk = Desk(TestFolder::new(), Vec::new());
     desk.init("a.example --name balancer.example");
     fs::write(
         desk.0.path().join("cluster/client/root.password"),
