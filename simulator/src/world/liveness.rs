@@ -7,6 +7,7 @@
 //! and the same is demanded of everyone, and all messages are read.
 
 use biplane_vsr::TransferStage;
+use biplane_wire::GroupId;
 
 use super::nodes::Node;
 use super::{Phase, Verdict, World};
@@ -150,6 +151,13 @@ impl World {
             |node: &Node| self.is_in_core(node.id) && node.machine.is_some() && !node.stopping;
         let first = self.machine(0).filter(|_| self.nodes.iter().all(is_up));
         let mut groups = first.map(|it| it.groups()).unwrap_or_default();
+        // Until its metadata is current, a node cannot tell a partition from a later incarnation,
+        // and so elects no primary for it.
+        let repairs_metadata = nodes.clone().any(|node| {
+            let replica = self.replica(node, GroupId::METADATA);
+            replica.is_some_and(|it| it.is_normal() && it.repair_need().is_some())
+        });
+        groups.retain(|group| group.is_metadata() || !repairs_metadata);
         groups.retain(|group| {
             let mut replicas = nodes.clone().map(|node| self.replica(node, *group));
             replicas.all(|it| {
