@@ -151,15 +151,13 @@ impl Storage {
             .min(small_files)
     }
 
-    /// Whether no removal is unfinished, and no write of a segment, consumer offset or checkpoint
-    /// is in flight.
+    /// Whether no removal and no write of a segment, consumer offset or checkpoint is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         !self.flusher.is_busy()
             && self.tail.is_idle()
             && self.offsets.is_idle()
             && self.checkpoints.is_idle()
-            && self.retention.remover.is_done()
-            && self.preallocation.is_idle()
+            && !self.is_removing()
     }
 
     fn is_removing(&self) -> bool {

@@ -29,7 +29,16 @@ impl Group {
 
     /// Whether no state machine is writing or moving segments or offset files.
     pub(super) fn are_files_idle(&self) -> bool {
-        self.storage.is_idle() && !self.are_files_locked()
+        self.are_files_idle_from(0)
+    }
+
+    /// The same, for new segments that begin at the offset `start`. Above 0, none has the name of a
+    /// segment whose deletion keeps failing.
+    fn are_files_idle_from(&self, start: u64) -> bool {
+        let remover = &self.storage.retention.remover;
+        self.storage.is_idle()
+            && !self.are_files_locked()
+            && (remover.is_done() || start > 0 && remover.has_failed())
     }
 
     /// Applies the node's conditions. The plane calls this before it gives the group any input.
@@ -430,7 +439,7 @@ impl Group {
 
     pub(super) fn on_purge(&mut self, event: Option<PurgeEvent>, cx: &mut Context) {
         match event {
-            Some(PurgeEvent::Due(target)) if self.are_files_idle() => {
+            Some(PurgeEvent::Due(target)) if self.are_files_idle_from(target.start) => {
                 self.step_transfer(PullCommand::Cancel, cx);
                 let event = self
                     .purge

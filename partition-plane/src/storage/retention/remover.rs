@@ -90,10 +90,14 @@ impl Remover {
         self.job.is_none()
     }
 
-    /// Whether all files are gone. A purge or an install must wait for this, because neither knows
-    /// the files that are still to be deleted, and both may use their offsets again.
+    /// Whether all files are gone. An install, and a purge that restarts at offset 0, must wait for
+    /// this, because they may use the names of those files again.
     pub(crate) fn is_done(&self) -> bool {
         self.is_idle() && self.deletions.in_flight.is_empty() && self.deletions.failed.is_empty()
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.deletions.failed.is_empty()
     }
 
     pub(super) fn wake(&self) -> u64 {

@@ -17,7 +17,8 @@ fn is_reported(cluster: &mut Cluster) -> bool {
     status.contains("disk_operation_fails") && status.contains("Remove on streams/0/topics")
 }
 
-fn play(nodes: u8, topic: u32, is_purged: bool) {
+/// Returns a cluster whose victim has failed to delete the returned segment.
+fn with_failed_deletion(nodes: u8, topic: u32) -> (Cluster, DiskPath) {
     let mut cluster = Cluster::new(SEED, nodes);
     cluster.client.play.run(500);
     perform(&mut cluster, &[Step::CreateStream]);
@@ -34,7 +35,11 @@ fn play(nodes: u8, topic: u32, is_purged: bool) {
     });
     assert!(is_named, "the status names the deletion");
     perform(&mut cluster, &[Step::Send(topic)]);
+    (cluster, segment)
+}
 
+fn play(nodes: u8, topic: u32, is_purged: bool) {
+    let (mut cluster, segment) = with_failed_deletion(nodes, topic);
     // A purge begins again at offset 0, whose new segment no late deletion may take.
     if is_purged {
         perform(&mut cluster, &[Step::Purge(topic)]);
@@ -64,5 +69,24 @@ fn a_failed_deletion_is_repeated_in_a_cluster_and_before_a_purge() {
     for topic in [0, 1] {
         play(3, topic, false);
         play(3, topic, true);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_purge_that_keeps_the_numbering_does_not_wait_for_it() {
+    for (nodes, topic) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
+        let (mut cluster, segment) = with_failed_deletion(nodes, topic);
+        let store = Step::StoreOffset { topic, consumer: 1 };
+        perform(
+            &mut cluster,
+            &[store, Step::Purge(topic), Step::Send(topic)],
+        );
+        perform(&mut cluster, &[Step::Read, Step::Kill]);
+        cluster.client.play.break_disk_access(VICTIM, None);
+        perform(&mut cluster, &[Step::Start]);
+        assert!(cluster.client.settle(15_000));
+        perform(&mut cluster, &[Step::Read]);
+        assert_eq!(cluster.client.play.disk(VICTIM).len(&segment), Ok(None));
     }
 }
