@@ -260,7 +260,9 @@ fn a_source_that_cannot_know_its_restores_needs_an_answer() {
         assert_says(&ends_with(1, &mut restore()), "pass `--jumps first`");
         assert!(!target.cluster.data(0).join("metadata").exists());
         let told = succeeds(restore().args(["--jumps", "first"]));
-        assert_says(&told, "from this source --jumps 1");
+        // The bucket's record of two restores is still readable.
+        let next = if source == place() { 3 } else { 1 };
+        assert_says(&told, &format!("from this source --jumps {next}"));
     }
     for (answer, outcome) in [
         ("no", "Jumps: 0"),

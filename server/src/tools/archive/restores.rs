@@ -78,14 +78,12 @@ pub(in crate::tools) struct Restores {
 
 impl Restores {
     /// Reads the record, for a restore of `manifest` into the data folder with the id `folder`.
-    /// Fails unless this process can add to it.
     pub(in crate::tools) fn open(
         (location, manifest): (&Location, &Manifest),
         (node, folder): (NodeIdentity, u64),
         timeout: Duration,
     ) -> Result<Self, StoreError> {
         let store = location.connect(timeout)?.open(Access::List)?;
-        store.write(&format!("{FOLDER}/probe-{}", node.replica.0), &[])?;
         let files = store.list(FOLDER)?.into_iter();
         let (generation, cluster) = (manifest.generation(), node.cluster.0);
         let ends = manifest.partitions.values().map(|part| part.end);
@@ -99,6 +97,12 @@ impl Restores {
         };
         let others = files.filter_map(|it| Entry::of_file(&it.name)).collect();
         Ok(Self { store, own, others })
+    }
+
+    /// Fails unless this process can add to the record.
+    pub(in crate::tools) fn probe(&self) -> Result<(), StoreError> {
+        let file = format!("{FOLDER}/probe-{}", self.own.replica);
+        self.store.write(&file, &[])
     }
 
     /// The fewest jumps that lead beyond all earlier restores.

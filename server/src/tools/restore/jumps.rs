@@ -35,6 +35,17 @@ impl Wanted {
         }
     }
 
+    /// Raises a minimum to `least` jumps, for partitions that end below `base` + 1 jumps.
+    fn raised_to(self, least: u64, base: u64) -> Result<Self, RestoreError> {
+        match (self, u8::try_from(least)) {
+            (Self::Exactly(_), _) => Ok(self),
+            (Self::AtLeast(own), Ok(count @ ..=JUMPS_MAX)) if base + least < OFFSETS_END => {
+                Ok(Self::AtLeast(own.max(count)))
+            }
+            _ => Err(RestoreError::NoJumpLeft),
+        }
+    }
+
     /// Asks the operator, because of `why`.
     fn ask(why: String) -> Result<Self, RestoreError> {
         let answer = terminal::ask(&format!(
@@ -68,23 +79,26 @@ impl Earlier {
         let random = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()));
         let stored = target::read_record(&node.data)?.id;
         let id = stored.unwrap_or(random.at(&node.data)?);
-        let record = match backup {
+        let open = |backup| Restores::open(backup, (node.identity, id), args.choice.timeout);
+        let record = backup.map(open);
+        // A record that may lack restores still proves those that it has.
+        let readable = record.as_ref().and_then(|it| it.as_ref().ok());
+        let (least, base) = readable.map_or((0, 0), |it| (it.jumps_min(), it.base()));
+        let record = match backup.zip(record) {
             None => Err("only a backup records them, and none was reached".to_owned()),
-            Some((location, manifest)) if manifest.place != Some(location.place()) => {
+            Some(((location, manifest), _)) if manifest.place != Some(location.place()) => {
                 Err("the backup is a copy, or this generation is of 0.8.0 or older".to_owned())
             }
-            Some(backup) => Restores::open(backup, (node.identity, id), args.choice.timeout)
+            Some((_, record)) => record
+                .and_then(|it| it.probe().map(|()| it))
                 .map_err(|error| format!("the backup cannot record them ({error})")),
         };
         let wanted = match (args.jumps, &record) {
-            (Some(wanted), _) => wanted,
-            (None, Err(why)) => Wanted::ask(why.clone())?,
-            (None, Ok(record)) => match u8::try_from(record.jumps_min()) {
-                Ok(count @ ..=JUMPS_MAX) if record.base() + u64::from(count) < OFFSETS_END => {
-                    Wanted::AtLeast(count)
-                }
-                _ => return Err(RestoreError::NoJumpLeft),
-            },
+            // The report names the restores that the flag overrules.
+            (Some(wanted), Ok(_)) => wanted,
+            (Some(wanted), Err(_)) => wanted.raised_to(least, base)?,
+            (None, Err(why)) => Wanted::ask(why.clone())?.raised_to(least, base)?,
+            (None, Ok(_)) => Wanted::AtLeast(0).raised_to(least, base)?,
         };
         let record = record.ok().map(|record| (record, id));
         Ok(Self { wanted, record })
