@@ -19,6 +19,8 @@ use crate::driver::os::runtime::block_on;
 
 /// How long the command waits while the node's reasons for not being ready stay the same.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits for a node that does not answer or takes no login yet.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(200);
 const WITHHELD: &str = "/status/groups?state_withheld=true&count=200";
 
@@ -40,6 +42,12 @@ pub(super) enum RefillError {
          `biplane status` names `state_withheld`"
     )]
     Stuck(String),
+    #[error("{0} is no node of Biplane; give --address the node that has replaced Apache Iggy")]
+    OtherServer(SocketAddr),
+    #[error(
+        "{0}. The command needs the rights to manage servers and to poll all topics, as root has"
+    )]
+    Rights(connect::Error),
 }
 
 /// A partition that waits for this command.
@@ -52,7 +60,7 @@ struct Partition {
 }
 
 pub(super) fn run(args: &RefillArgs) -> Result<(), RefillError> {
-    let address = Cluster::open(args.access.settings()?)?.only_address()?;
+    let address = wait_for_node(&Cluster::open(args.access.settings()?)?)?;
     let cluster = Cluster::connect(&args.access)?;
     let mut handled = Vec::new();
     let (mut last, mut since) = (Vec::new(), Instant::now());
@@ -64,6 +72,7 @@ pub(super) fn run(args: &RefillArgs) -> Result<(), RefillError> {
         let mut trouble = reason["message"].as_str().unwrap_or_default().to_owned();
         match handle_page(&cluster, address, &mut handled) {
             Err(error) if error.is_transient() => trouble = error.to_string(),
+            Err(error) if error.has_status(403) => return Err(RefillError::Rights(error)),
             outcome => outcome?,
         }
         if reasons != last {
@@ -83,6 +92,21 @@ pub(super) fn run(args: &RefillArgs) -> Result<(), RefillError> {
         )],
     );
     Ok(())
+}
+
+/// Returns the address of the node once it listens, since it may have started a moment ago.
+fn wait_for_node(cluster: &Cluster) -> Result<SocketAddr, RefillError> {
+    let (address, began) = (cluster.entry(), Instant::now());
+    loop {
+        match block_on(cluster.at(address, Request::get("/health/live"))) {
+            Err(error) if error.is_transient() && began.elapsed() < START_TIMEOUT => {}
+            Err(error) if error.is_unknown_route() => {
+                return Err(RefillError::OtherServer(address));
+            }
+            answer => return Ok(answer.and_then(|_| cluster.only_address())?),
+        }
+        std::thread::sleep(PAUSE);
+    }
 }
 
 /// Handles the first of the partitions that wait at the node, and adds their numbers to `handled`.

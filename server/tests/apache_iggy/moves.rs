@@ -24,7 +24,6 @@ fn move_node_by_node(site: &mut Site, mut on_ready: impl FnMut(&mut Site, usize)
     for node in site.all() {
         site.replace_with(node, Biplane, |site| {
             if node == 0 {
-                site.raw(node);
                 println!("{}", succeeds(&mut site.command(node, "refill")));
             }
         });
