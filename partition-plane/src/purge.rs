@@ -67,7 +67,7 @@ pub(crate) struct PurgeTarget {
     /// The state after this op is empty.
     op: Op,
     generation: u64,
-    start: u64,
+    pub(crate) start: u64,
 }
 
 #[derive(Debug, Default)]
