@@ -134,7 +134,7 @@ fn feed_and_standby_print_an_object_a_line_and_survive_an_ignored_hangup() {
     let target = Site::new(1);
     let mut feed = start_ignoring_hangups(site.backup(&backup).args(["--every", "50ms"]));
     feed.wait_for("\"messages\":5", 1);
-    let mut standby = start_ignoring_hangups(&mut target.follow(0, &backup));
+    let mut standby = start_ignoring_hangups(&target.follow(0, &backup));
     standby.wait_for("\"messages\":5", 1);
     for command in [&feed, &standby] {
         kill_process(command.pid(), Signal::HUP).unwrap();
