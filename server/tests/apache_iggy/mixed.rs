@@ -6,6 +6,7 @@ use super::content::{self, Content, STREAM};
 use super::load::Load;
 use super::site::Server::{Biplane, Iggy};
 use super::site::{Server, Site};
+use crate::backup::site::{assert_says, ends_with, succeeds};
 use crate::support::ensure;
 use crate::support::outages::JUMP;
 
@@ -131,4 +132,22 @@ fn iggy_joins_after_an_offset_jump_and_serves_the_messages_on_both_sides() {
             fillers.map(|it| it.offset).eq(offset..offset + 100)
         });
     }
+}
+
+#[test]
+#[ignore = "needs Apache Iggy: scripts/test-long iggy"]
+fn a_sole_iggy_primary_may_purge_and_no_deleted_topic_is_created_again_under_it() {
+    let mut site = Site::start(&[Iggy, Biplane, Biplane], "");
+    Content::new(&mut site).add_topic(&mut site, "t", Durability::Persisted, 1);
+    content::send(&mut site, ("t", 0), 3, 20);
+    assert_eq!(site.leader(), 0);
+    for verb in ["purge", "delete"] {
+        succeeds(&mut site.command(1, &format!("topic {verb} {STREAM} t --yes")));
+    }
+    let create = format!("topic create {STREAM} t");
+    let told = ends_with(1, &mut site.command(1, &create));
+    assert_says(&told, "stop that node until a Biplane node leads");
+    site.stop(&[0]);
+    site.leader();
+    succeeds(&mut site.command(1, &create));
 }
