@@ -245,3 +245,23 @@ fn every_captured_group_is_legal_and_matches_its_label() {
         assert!(!summary.contains('\n'), "one line: {summary}");
     }
 }
+
+/// The partition has three messages, and its nodes have restarted since they were sent.
+#[test]
+fn an_idle_primary_answers_as_if_it_were_empty_until_it_commits_an_op() {
+    let answer = |kind: &str| {
+        let mut frames = captured_replica_frames().into_iter();
+        let frame = frames.find(|it| it.kind == kind).expect("a captured frame");
+        let header = *frame.message().header::<StateTransferTargetHeader>();
+        let flags = (header.available(), header.unavailable_transient());
+        (flags, header.commit_max())
+    };
+    assert_eq!(
+        answer("StateTransferTarget.idle.part"),
+        ((false, true), Op(0))
+    );
+    assert_eq!(
+        answer("StateTransferTarget.offer.part"),
+        ((true, false), Op(2))
+    );
+}

@@ -91,9 +91,12 @@ impl Captured {
     }
 }
 
-/// The frames a peer put on its replica ports.
+/// The frames that a pre-release and the release of Apache Iggy 0.9.0 put on their replica ports.
 pub(crate) fn captured_replica_frames() -> Vec<Captured> {
-    let lines = include_str!("../golden/replica-frames.jsonl");
+    let lines = concat!(
+        include_str!("../golden/replica-frames.jsonl"),
+        include_str!("../golden/release-frames.jsonl"),
+    );
     let frames: Vec<_> = lines
         .lines()
         .map(|line| {
@@ -105,7 +108,7 @@ pub(crate) fn captured_replica_frames() -> Vec<Captured> {
             }
         })
         .collect();
-    assert_eq!(frames.len(), 120);
+    assert_eq!(frames.len(), 149);
     frames
 }
 
