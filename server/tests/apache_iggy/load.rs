@@ -4,7 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use iggy::prelude::{AutoCommit, AutoCommitWhen, Consumer, ConsumerOffsetClient as _, IggyClient};
+use iggy::prelude::{
+    AutoCommit, AutoCommitWhen, Consumer, ConsumerGroupClient as _, ConsumerOffsetClient as _,
+    IggyClient, IggyError,
+};
 use tokio::task::JoinHandle;
 
 use super::site::Site;
@@ -34,6 +37,13 @@ impl Load {
 
     /// Starts new clients at `site`.
     pub(super) fn resume(&mut self, site: &mut Site) {
+        self.start_members(site);
+        self.workload.use_only(site, &Vec::from_iter(site.all()));
+        self.workload.start();
+        self.go_on(site);
+    }
+
+    pub(super) fn start_members(&mut self, site: &Site) {
         let entry = Entry(Transport::Tcp, site.address(site.running()[0]));
         let member = |topic: &Partition| {
             let client = RUNTIME.block_on(entry.connect_with_defaults_as(&site.credential));
@@ -41,9 +51,19 @@ impl Load {
             RUNTIME.spawn(consume(client.expect("a client"), topic.topic, ledger))
         };
         self.members = self.topics().map(member).collect();
-        self.workload.use_only(site, &Vec::from_iter(site.all()));
-        self.workload.start();
-        self.go_on(site);
+    }
+
+    /// Ends the consumers, and waits until their groups have no members.
+    pub(super) fn end_members(&mut self, site: &mut Site) {
+        self.members.drain(..).for_each(|member| member.abort());
+        for partition in self.topics() {
+            let (stream, topic, group) = (named(STREAM), named(partition.topic), named(GROUP));
+            site.call(async |client| {
+                let found = client.get_consumer_group(&stream, &topic, &group).await?;
+                let is_empty = found.is_some_and(|it| it.members_count == 0);
+                is_empty.then_some(()).ok_or(IggyError::Error)
+            });
+        }
     }
 
     pub(super) fn pause(&mut self) {

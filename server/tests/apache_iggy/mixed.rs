@@ -22,12 +22,18 @@ fn survives_its_leaders(servers: [Server; 3], sections: &str) {
         let leader = site.leader();
         println!("== node {leader} leaves");
         if is_killed {
+            // Under Apache Iggy, the members of a killed node keep their partitions until they are
+            // evicted.
+            load.end_members(&mut site);
             site.kill(&[leader]);
         } else {
             site.stop(&[leader]);
         }
         load.workload.wait_served(&mut site);
         site.launch_each(&[leader]);
+        if is_killed {
+            load.start_members(&site);
+        }
         load.go_on(&mut site);
     }
     load.finish(&mut site);
