@@ -30,7 +30,12 @@ fn survives_its_leaders(servers: [Server; 3], sections: &str) {
             site.stop(&[leader]);
         }
         load.workload.wait_served(&mut site);
+        // A former primary of Apache Iggy can exit on its own uncommitted ops, also among its kind.
+        if servers[leader] == Iggy {
+            site.wipe(leader);
+        }
         site.launch_each(&[leader]);
+        load.wait_held_by(&mut site, leader);
         if is_killed {
             load.start_members(&site);
         }
