@@ -21,10 +21,12 @@ fn survives_its_leaders(servers: [Server; 3], sections: &str) {
     for is_killed in [false, true] {
         let leader = site.leader();
         println!("== node {leader} leaves");
-        if is_killed {
-            // Under Apache Iggy, the members of a killed node keep their partitions until they are
-            // evicted.
+        // Under Apache Iggy, only a Biplane node that stops frees the partitions of its members.
+        let strands_members = is_killed || servers[leader] == Iggy;
+        if strands_members {
             load.end_members(&mut site);
+        }
+        if is_killed {
             site.kill(&[leader]);
         } else {
             site.stop(&[leader]);
@@ -36,7 +38,7 @@ fn survives_its_leaders(servers: [Server; 3], sections: &str) {
         }
         site.launch_each(&[leader]);
         load.wait_held_by(&mut site, leader);
-        if is_killed {
+        if strands_members {
             load.start_members(&site);
         }
         load.go_on(&mut site);
