@@ -344,29 +344,6 @@ impl Replica {
             self.log.set_trust(below, Trust::Verified);
             above = below;
         }
-        if self.adoption.lacks_commit_header() {
-            self.verify_descendants(op);
-        }
-    }
-
-    /// Verifies the committed entries above `op` that came from peers and that chain to it. It is
-    /// used only if the view has no header at its commit point, so that they cannot be verified
-    /// from above.
-    fn verify_descendants(&mut self, op: Op) {
-        let mut below = op;
-        while below < self.commit_max() {
-            let above = below.next();
-            let (Some(parent), Some(stored)) = (self.log.entry(below), self.log.entry(above))
-            else {
-                break;
-            };
-            let is_child = has_parent(stored.header(), parent.checksum());
-            if stored.trust != Trust::FromPeer || !is_child {
-                break;
-            }
-            self.log.set_trust(above, Trust::Verified);
-            below = above;
-        }
     }
 
     /// Verifies entries by the commit field of a later prepare. That prepare's primary knew the op

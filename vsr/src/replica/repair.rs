@@ -100,7 +100,8 @@ impl Replica {
         let mut op = first;
         while op <= to {
             let fits = self.log.entry(op).is_some() || self.is_within_repair_window(op);
-            if fits && !self.is_received(op) && self.verified_header_above(op).is_some() {
+            let can_prove = self.verified_header_above(op).is_some() || self.is_anchor(op);
+            if fits && !self.is_received(op) && can_prove {
                 return Some((op, op));
             }
             op = op.next();
@@ -310,15 +311,18 @@ impl Replica {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
-        // If the `StartView` had no header at its commit point, no known header anchors the hash
-        // chain from above. The chain from below must then suffice.
-        let has_no_header = is_committed && self.adoption.lacks_commit_header();
         self.view_log_header(op).is_some()
             || self.verified_header_above(op).is_some()
             // A primary assigns each op only once in its view, and retransmits only its own log.
             || (is_committed && is_of_view)
-            || (has_no_header && self.verified_identity_below(op).is_some())
-            || (has_no_header && op == self.commit_min().next())
+            || self.is_anchor(op)
+    }
+
+    /// Whether the hash chain must be verified from a peer's prepare at `op`, because the
+    /// `StartView` had no header at its commit point. The chain from below would not do: Apache
+    /// Iggy can keep an op that a view change has dropped, and serves it among the committed ones.
+    fn is_anchor(&self, op: Op) -> bool {
+        op == self.commit_max() && self.adoption.lacks_commit_header()
     }
 
     fn enter_repaired<P: Plane>(

@@ -43,6 +43,28 @@ fn h05_prepare_that_links_to_its_neighbour_is_taken_below_the_head() {
     assert_eq!(backup.acknowledged(), [7, 8]);
 }
 
+/// H2 without headers: a former primary of Apache Iggy serves its dropped op 3 as committed.
+#[test]
+fn h02_repaired_op_that_only_continues_the_log_is_not_applied() {
+    let mut log = frames::chain(0, 1, 3, Checksum::ZERO, 1);
+    let dropped = log.pop().expect("three ops");
+    let parent = log[1].generic().frame.checksum();
+    log.extend(frames::chain(1, 3, 5, parent, 2));
+    let mut backup = Solo::restarted(2, 0, 0, &[]);
+    backup.feed(frames::start_view(4, (5, 5), 0, &[]));
+    for prepare in [&log[0], &log[1], &dropped, &log[3], &log[4]] {
+        backup.ingest(prepare);
+    }
+    assert!(backup.replica.commit_min() < Op(3));
+    let need = backup.replica.repair_need().expect("the right op 3");
+    assert_eq!((need.from, need.to), (Op(3), Op(3)));
+    assert_eq!(backup.ingest(&log[2]), Ingest::Journaled);
+    for prepare in &log[3..] {
+        backup.ingest(prepare);
+    }
+    assert_eq!(backup.replica.commit_min(), Op(5));
+}
+
 /// H8: a recovery barrier above the head of the new view is lowered to that head.
 #[test]
 fn h08_barrier_is_decided_again_when_a_view_starts() {
