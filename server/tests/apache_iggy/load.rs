@@ -56,6 +56,7 @@ impl Load {
     /// Ends the consumers, and waits until their groups have no members.
     pub(super) fn end_members(&mut self, site: &mut Site) {
         self.members.drain(..).for_each(|member| member.abort());
+        site.renew_admin();
         for partition in self.topics() {
             let (stream, topic, group) = (named(STREAM), named(partition.topic), named(GROUP));
             site.call(async |client| {
