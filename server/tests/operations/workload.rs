@@ -309,6 +309,7 @@ impl Workload {
     /// Clients that start from now on dial only these nodes.
     pub(crate) fn use_only(&mut self, deployment: &Deployment, nodes: &[usize]) {
         self.addresses = nodes.iter().map(|node| deployment.address(*node)).collect();
+        self.credential = deployment.credential.clone();
     }
 
     pub(crate) fn is_running(&self) -> bool {
