@@ -118,8 +118,8 @@ enum Command {
     Drain(steer::DrainArgs),
     /// Make one node lead all groups
     Lead(steer::LeadArgs),
-    /// Let the node at --address refill the idle partitions that Apache Iggy leads. For each, it
-    /// stores and deletes an offset at the primary, which then serves its state
+    /// Let the node at --address refill the idle partitions that Apache Iggy leads. It makes each
+    /// primary commit an op, which changes no data, so that the primary serves its state
     Refill(refill::RefillArgs),
     /// Show how many messages each consumer and consumer group has yet to read
     Lag {

@@ -42,6 +42,7 @@ const OTHERS: &[&str] = &[
     "server/src/tools/commands/login.rs",
     "server/src/tools/connect/home.rs",
     "server/src/tools/init/output.rs",
+    "server/src/tools/recover/adopt.rs",
     "server/src/tools/store/folder.rs",
     "server/src/tools/restore/sweep.rs",
     "server/src/tools/restore/target.rs",

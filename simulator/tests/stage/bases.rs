@@ -6,8 +6,8 @@ use biplane_vsr::mutation::{self, Bug};
 use super::beliefs::assert_caught_with;
 use super::{Stage, partition};
 
-/// Restarts all nodes with messages and no record of their ops. That needs a new play, which no oracle
-/// can judge, so the caller must put the returned one back.
+/// Restarts all nodes with messages and no record of their ops. That needs a new play, which no
+/// oracle can judge, so the caller must put the returned one back.
 fn restart_without_positions(stage: &mut Stage) -> Play {
     stage.create_topic("replicated");
     stage.write(5);

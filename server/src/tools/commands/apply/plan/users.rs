@@ -92,8 +92,8 @@ fn drop_stale_rights(
         let listed = declaration.users.get(name);
         let Some(listed) = listed.filter(|_| !inventory.is_caller(record)) else {
             plan.warnings.push(format!(
-                "user {name:?} has rights to an unused id, which only 0.8.0 and Apache Iggy pass to \
-                 a new stream or topic that gets it; `biplane user grant --only` replaces them"
+                "user {name:?} has rights to an unused id, which only 0.8.0 and Apache Iggy pass \
+                 to a new stream or topic that gets it; `biplane user grant --only` replaces them"
             ));
             continue;
         };
