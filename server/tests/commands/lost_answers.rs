@@ -15,9 +15,9 @@ use crate::support::relay::listen;
 use crate::support::wait_until;
 
 /// Commands that send no change to a cluster over HTTP, with all their subcommands. `bench` is a
-/// measurement, which a fault should end.
+/// measurement, which a fault should end, and `refill` changes something only beside Apache Iggy.
 const WITHOUT_CHANGES: &str = "dev,serve,init,config,profile,status,topics,lag,may-stop,verify,\
-    restore,recover,bench,inspect,completions,consume,topic list,topic describe,stream list,\
+    restore,recover,bench,inspect,completions,consume,refill,topic list,topic describe,stream list,\
     group list,group describe,user list,user describe,token list,export";
 
 /// What a proxy does with the first of equal changes.
@@ -161,6 +161,9 @@ impl Scene {
         self.run("topic copy s t s copied");
         assert_eq!(self.site.run("consume s copied --group g"), numbers(4..10));
         self.run("group delete s t g --yes");
+        self.run("group create s t new");
+        assert_fails(self.output("group create s t new", ""), 1, "exists already");
+        self.site.run("group delete s t new --yes");
         assert_fails(self.site.output("group describe s t g"), 1, "no group");
 
         self.site.run("consume s t --group held");

@@ -234,7 +234,8 @@ fn assert_refuses(site: &Site, line: &str, advice: &str) {
 #[ignore = "slow: scripts/test-thorough"]
 fn every_command_refuses_an_ambiguous_number_and_takes_a_flag_for_each_meaning() {
     let site = crowded_site();
-    for case in cases() {
+    // A new group takes no number as its name.
+    for case in cases().iter().filter(|it| it.line != "group create s t #") {
         let kind = case.kind;
         let line = case.line.replace('#', AMBIGUOUS);
         assert_refuses(&site, &line, &format!("--by-id={kind} or --by-name={kind}"));

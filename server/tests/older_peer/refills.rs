@@ -43,6 +43,9 @@ fn replace_disk(site: &mut Site, node: usize) {
 fn an_idle_primary_does_not_prove_that_a_partition_is_empty() {
     let mut site = Site::new(3);
     let _peer = follow_idle_peer(&mut site);
+    // The peer cannot lead the metadata, so the nodes must soon pass over its view.
+    site.cluster
+        .set_all("IGGY_CLUSTER_VIEW_CHANGE_STATUS_TIMEOUT", "2s");
     // Node 1 cannot know what the primary has received while it was down.
     site.cluster.kill(&[1]);
     site.cluster.start(1);

@@ -7,7 +7,6 @@ use super::histories::wait_owner;
 use crate::backup::site::{
     Content, Site, TOPICS, assert_says, ends_with, files, messages, program, succeeds,
 };
-use crate::support::deployment::Deployment;
 use crate::support::files::copy_directory;
 
 const PLACE: (&str, u32) = (TOPICS[0], 0);
@@ -108,9 +107,6 @@ fn directories_are_adopted_with_what_only_the_redo_files_of_their_nodes_have() {
 #[ignore = "slow: scripts/test-thorough"]
 fn the_redo_files_of_a_node_never_reach_a_directory_that_was_copied_by_hand() {
     let (mut site, mut restored, expected) = lost_and_restored();
-    // A run without writes leaves the directories complete.
-    restored.cluster.stop_all();
-    restored.start();
     restored.cluster.stop_all();
     let folder = |site: &Site, node| site.cluster.data(node).join(FOLDER);
     (0..3).for_each(|node| copy_directory(&folder(&restored, node), &folder(&site, node)));
@@ -122,42 +118,17 @@ fn the_redo_files_of_a_node_never_reach_a_directory_that_was_copied_by_hand() {
     });
     site.cluster.stop(&[0]);
     assert!(files(&folder(&site, 0)) == before);
-    (0..3).for_each(|node| drop(succeeds(adopt(&site, node).arg("--accept-loss"))));
-    site.start();
-    site.send(PLACE, 1, 10);
-    let primary = site.cluster.primary();
-    let content = site.content(primary);
-    site.assert_holds(&content);
-    assert_eq!(messages(&content, 0, 0)[..25], *messages(&expected, 0, 0));
-}
-
-fn serves_what_it_has_once_the_loss_is_accepted(end: fn(&mut Deployment)) {
-    let (mut site, mut restored, expected) = lost_and_restored();
-    end(&mut restored.cluster);
+    let mut by_hand = adopt(&site, 0);
+    by_hand.arg("--accept-loss");
+    assert_refused(&site, by_hand, "--from");
     for node in 0..3 {
-        let [copy, own] = [&restored, &site].map(|it| it.cluster.data(node).join(FOLDER));
-        fs::rename(copy, own).unwrap();
-        assert_says(&ends_with(1, &mut adopt(&site, node)), "--accept-loss");
-        succeeds(adopt(&site, node).arg("--accept-loss"));
-        site.cluster.recover(node, &["force-lead", "0/0/0"]);
+        fs::remove_dir_all(folder(&site, node)).unwrap();
+        succeeds(&mut adopt_from(&site, node, (&restored, node)));
     }
     site.start();
     site.send(PLACE, 1, 10);
     let primary = site.cluster.primary();
     let content = site.content(primary);
     site.assert_holds(&content);
-    let (_, kept) = messages(&content, 0, 0).split_last().unwrap();
-    assert!(kept.len() >= 5 && messages(&expected, 0, 0).starts_with(kept));
-}
-
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn directories_of_killed_nodes_serve_what_they_have_once_the_loss_is_accepted() {
-    serves_what_it_has_once_the_loss_is_accepted(Deployment::kill_all);
-}
-
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn directories_of_stopped_nodes_serve_what_they_have_once_the_loss_is_accepted() {
-    serves_what_it_has_once_the_loss_is_accepted(Deployment::stop_all);
+    assert_eq!(messages(&content, 0, 0)[..25], *messages(&expected, 0, 0));
 }

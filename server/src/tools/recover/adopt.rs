@@ -35,7 +35,8 @@ pub(in crate::tools) struct AdoptArgs {
     /// its redo files have for them
     #[arg(long, value_name = "DIR", requires = "partitions")]
     from: Option<PathBuf>,
-    /// Also adopt directories that may lack their newest messages and offsets
+    /// Also adopt directories from a node that had not stopped cleanly. They may lack their newest
+    /// messages and offsets
     #[arg(long, conflicts_with = "from")]
     accept_loss: bool,
     #[command(flatten)]
@@ -86,9 +87,7 @@ pub(super) fn run(args: &AdoptArgs) -> Result<(), RecoverError> {
         names.join(", ")
     );
     if may_lose_data {
-        text += "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG OR REDO FILES IS LOST.\nIf a \
-                 partition then finds no primary, run `biplane recover force-lead PARTITION` on \
-                 every node.";
+        text += "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG OR REDO FILES IS LOST.";
     }
     if !node.is_single_node() {
         text += "\nBefore any start, give EVERY node its directory of the same restored cluster, \
@@ -111,6 +110,13 @@ fn choose(found: &mut BTreeMap<GroupId, Foreign>, args: &AdoptArgs) -> Result<bo
     }
     let is_named = |group| args.partitions.is_empty() || args.partitions.contains(&group);
     found.retain(|group, whose| *whose != Foreign::OtherPartition && is_named(*group));
+    // A log that ends below its commit point would leave the partition without a primary.
+    if let Some((group, whose)) = found.iter().find(|it| *it.1 == Foreign::CopyWithoutRedo) {
+        return Err(RecoverError::NoCopy(
+            group_number(*group),
+            whose.words().to_owned(),
+        ));
+    }
     match found.iter().find(|(_, whose)| **whose != Foreign::Copy) {
         Some((group, whose)) if !args.accept_loss => {
             let why = format!("{}. --accept-loss adopts it as it is", whose.words());

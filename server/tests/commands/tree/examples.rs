@@ -173,7 +173,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     runs_on("backup new {three} --every 1s", "generation"),
     ends("verify {backup}"),
     ends("verify {stopped}"),
-    ends("restore {backup} --config {config} --replica-id 2 --data new"),
+    ends("restore {backup} --config {config} --replica-id 2 --data new --jumps first"),
     runs_on(
         "restore {backup} --config {config} --replica-id 2 --data new --follow",
         "the standby has",
