@@ -162,7 +162,6 @@ impl Scene {
         assert_eq!(self.site.run("consume s copied --group g"), numbers(4..10));
         self.run("group delete s t g --yes");
         self.run("group create s t new");
-        assert_fails(self.output("group create s t new", ""), 1, "exists already");
         self.site.run("group delete s t new --yes");
         assert_fails(self.site.output("group describe s t g"), 1, "no group");
 

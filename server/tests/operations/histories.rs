@@ -299,8 +299,13 @@ fn folders_from_a_restored_node_are_named_as_such_and_can_be_adopted() {
             assert!(!advice.contains("accept-damage"), "{advice}");
             let mut adopt = program("recover", "adopt".as_ref());
             adopt.args(["0/0/0", "--data"]).arg(site.cluster.data(node));
-            // In a cluster, a prepare log does not show whether it is complete.
-            let told = succeeds(adopt.args((nodes > 1).then_some("--accept-loss")));
+            // In a cluster, a prepare log is complete only with the redo files of its node.
+            if nodes > 1 {
+                assert_says(&ends_with(1, &mut adopt), "move it back");
+                fs::rename(&folders(&site)[2 * node], &folders(&restored)[2 * node]).unwrap();
+                adopt.arg("--from").arg(restored.cluster.data(node));
+            }
+            let told = succeeds(&mut adopt);
             assert_eq!(told.contains("EVERY node"), nodes > 1, "{told}");
             site.cluster.recover(node, &["adopt"]);
             succeeds(&mut verify);
