@@ -136,11 +136,6 @@ impl Group {
         replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
         // A partial replica, whose install was interrupted, votes but starts no view.
         replica.set_partial(recovered.is_install_unfinished && part.state.has_prepare_log());
-        // An Apache Iggy primary may have had messages at op 0 (its base), which this replica may
-        // lack. Its prepare log keeps all messages, but can lose the ops of offsets that it serves.
-        let may_lack_base = (in_memory || registry_row.is_amnesic)
-            && opening.start_kind == StartKind::MayHaveRun
-            && replica.commit_min() == Op::ZERO;
         if cx.options.force_lead.includes(part.spec.group) {
             replica.force_lead();
         }
@@ -189,7 +184,11 @@ impl Group {
             ),
             transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
-            older_primary: OlderPrimaryQuery::new(may_lack_base),
+            older_primary: OlderPrimaryQuery::new(
+                &part,
+                opening.start_kind == StartKind::MayHaveRun,
+                recovered.purge_generation > 0,
+            ),
             divergence_detector: DivergenceDetector::recovered(&recovered, &part),
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),

@@ -46,6 +46,9 @@ enum Base {
 #[derive(Debug)]
 pub(crate) struct OlderPrimaryQuery {
     base: Base,
+    /// Whether the log may have ops of an older primary. They can be applied without the base, and
+    /// a later primary's repair would not notice that.
+    may_have_older_ops: bool,
     /// The query that awaits its answer.
     asked: Option<Box<PeerQuery>>,
     /// The tick at which the next query may be sent.
@@ -64,13 +67,22 @@ pub(crate) enum QueryAction {
 }
 
 impl OlderPrimaryQuery {
-    pub(crate) fn new(may_lack_base_state: bool) -> Self {
+    /// Creates the state of a replica that has just opened. `may_have_run` says that its group is
+    /// not new.
+    pub(crate) fn new(part: &Partition, may_have_run: bool, is_purged: bool) -> Self {
+        let has_ops = part.replica.commit_min() > Op::ZERO;
+        // A batch is applied only if it continues the messages, but other ops prove nothing.
+        let has_only_other_ops = has_ops && part.state.committed_next == 0 && !is_purged;
+        // Apache Iggy's prepare log keeps all messages, but can lose the ops of offsets.
+        let may_lack_base = part.replica.is_amnesic()
+            || part.state.has_memory_log() && (!has_ops || has_only_other_ops);
         Self {
-            base: if may_lack_base_state {
+            base: if may_have_run && may_lack_base {
                 Base::Unknown
             } else {
                 Base::Known
             },
+            may_have_older_ops: has_only_other_ops,
             asked: None,
             due: 0,
         }
@@ -122,6 +134,14 @@ impl OlderPrimaryQuery {
         self.due = 0;
     }
 
+    /// Whether even a primary of a current release must be asked if it has messages.
+    fn must_compare(&self, part: &Partition) -> bool {
+        self.may_lack_base_state()
+            && self.may_have_older_ops
+            && part.state.has_memory_log()
+            && part.state.committed_next == 0
+    }
+
     /// Returns the next tick at which this state machine must run, or `NEVER`.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         let may_ask = self.may_lack_base_state()
@@ -143,7 +163,8 @@ impl OlderPrimaryQuery {
             return;
         }
         let current = cx.peers.current_release();
-        if current.contains(primary) {
+        self.may_have_older_ops |= cx.peers.older().contains(primary);
+        if current.contains(primary) && !self.must_compare(part) {
             self.base = Base::Known;
         }
         let is_known = cx.peers.has_shown_release(primary);
@@ -190,6 +211,9 @@ impl OlderPrimaryQuery {
             _ if !replica.is_normal() => QueryAction::Nothing,
             // `has_positions`: the primary runs a current release, which keeps checkpoints.
             true if status.has_positions => QueryAction::FetchState,
+            false if status.has_positions && self.must_compare(part) && status.extent > Some(0) => {
+                QueryAction::FetchState
+            }
             false if status.has_positions => {
                 self.base = Base::Known;
                 QueryAction::Nothing

@@ -9,7 +9,7 @@ use super::load::Load;
 use super::mixed::{ENCRYPTION, SHARDS};
 use super::site::Server::{Biplane, Iggy};
 use super::site::Site;
-use crate::backup::site::succeeds;
+use crate::backup::site::{ends_with, succeeds};
 use crate::operations::workload;
 use crate::support::background::Background;
 use crate::support::deployment::Setup;
@@ -146,6 +146,29 @@ fn a_cluster_that_was_killed_moves_node_by_node() {
 #[ignore = "needs Apache Iggy: scripts/test-long iggy"]
 fn an_encrypted_cluster_with_several_shards_moves_node_by_node() {
     moves_after(stop_and_start, &format!("{SHARDS}{ENCRYPTION}"));
+}
+
+#[test]
+#[ignore = "needs Apache Iggy: scripts/test-long iggy"]
+fn a_node_that_restarts_with_only_the_ops_of_refill_still_gets_the_messages() {
+    let mut site = Site::start(&[Iggy; 3], "");
+    let mut content = Content::new(&mut site);
+    content.add_topic(&mut site, "t", Durability::Replicated, 1);
+    content::send(&mut site, ("t", 0), 60, 10_000);
+    let wanted = content.agreed(&mut site);
+    stop_and_start(&mut site);
+    site.replace_with(0, Biplane, |site| {
+        site.wait("the reason", |nodes| {
+            let reasons = nodes.get(0, "/health/ready", None)?.text();
+            ensure(reasons.contains("state_withheld"), reasons)
+        });
+        // The ops fit, and the segment does not.
+        site.limit_file_size(0, Some(300_000));
+        ends_with(1, &mut site.command(0, "refill --timeout 4s"));
+        site.kill(&[0]);
+        site.start(0);
+    });
+    content.assert_at(&mut site, 0, &wanted);
 }
 
 #[test]
