@@ -12,6 +12,7 @@ use iggy::prelude::{
 };
 
 use super::site::Site;
+use crate::support::deployment::Deployment;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::named;
 use crate::support::{bodies, durability, ensure};
@@ -66,8 +67,7 @@ impl Content {
     /// Reads all at `node`, again after each error.
     pub(super) fn served_by(&self, site: &mut Site, node: usize) -> Served {
         site.wait(&format!("the content of node {node}"), |nodes| {
-            let served = nodes.login(node).and_then(|mut raw| self.read(&mut raw));
-            served.map_err(|error| error.to_string())
+            self.read(nodes, node).map_err(|error| error.to_string())
         })
     }
 
@@ -75,7 +75,7 @@ impl Content {
     pub(super) fn agreed(&self, site: &mut Site) -> Served {
         site.wait("the same content on all nodes", |nodes| {
             let read = |node| {
-                let served = nodes.login(node).and_then(|mut raw| self.read(&mut raw));
+                let served = self.read(nodes, node);
                 served.map_err(|error| format!("node {node}: {error}"))
             };
             let running = nodes.running();
@@ -94,36 +94,55 @@ impl Content {
         }
     }
 
-    fn read(&self, raw: &mut RawClient) -> Result<Served, RawError> {
+    fn read(&self, nodes: &Deployment, node: usize) -> Result<Served, RawError> {
         let text = |bytes: Vec<u8>| bytes.escape_ascii().to_string();
+        let mut raw = nodes.login(node)?;
         let mut served = Served::new();
         for code in [ClientCode::GetUsers, ClientCode::GetPersonalAccessTokens] {
             served.insert(format!("{code:?}"), text(raw.read(code, &[])?));
         }
-        for (name, partitions) in &self.0 {
+        let mut partitions = Vec::new();
+        for (name, count) in &self.0 {
             let (stream, topic) = (bodies::named(STREAM), bodies::named(name));
             let body = TopicRequest { stream, topic }.encode();
             let groups = raw.read(ClientCode::GetConsumerGroups, &body)?;
             served.insert(format!("{name}, groups"), text(groups));
-            for id in 0..*partitions {
-                let request = GetConsumerOffset {
-                    consumer: biplane_wire::Consumer {
-                        kind: ConsumerKind::Group,
-                        id: bodies::named(GROUP),
-                    },
-                    stream,
-                    topic,
-                    partition: OptionalPartition(Some(id)),
-                };
-                let reply = raw.read(ClientCode::GetConsumerOffset, &request.encode())?;
-                // The partition and its current offset come first.
-                let offsets = (raw.consumer_offset(STREAM, name, id)?, reply.get(12..));
-                served.insert(format!("{name}/{id}, offsets"), format!("{offsets:?}"));
-                served.insert(format!("{name}/{id}"), messages(raw, name, id)?);
-            }
+            partitions.extend((0..*count).map(|id| (name.as_str(), id)));
         }
-        Ok(served)
+        // A read at a Biplane backup waits for a heartbeat of Apache Iggy, so many wait together.
+        std::thread::scope(|scope| {
+            let mut readers = Vec::new();
+            for share in partitions.chunks(20) {
+                let mut raw = nodes.login(node)?;
+                readers.push(scope.spawn(move || read_partitions(&mut raw, share)));
+            }
+            for reader in readers {
+                served.extend(reader.join().expect("a reader")?);
+            }
+            Ok(served)
+        })
     }
+}
+
+fn read_partitions(raw: &mut RawClient, partitions: &[(&str, u32)]) -> Result<Served, RawError> {
+    let mut served = Served::new();
+    for &(name, id) in partitions {
+        let request = GetConsumerOffset {
+            consumer: biplane_wire::Consumer {
+                kind: ConsumerKind::Group,
+                id: bodies::named(GROUP),
+            },
+            stream: bodies::named(STREAM),
+            topic: bodies::named(name),
+            partition: OptionalPartition(Some(id)),
+        };
+        let reply = raw.read(ClientCode::GetConsumerOffset, &request.encode())?;
+        // The partition and its current offset come first.
+        let offsets = (raw.consumer_offset(STREAM, name, id)?, reply.get(12..));
+        served.insert(format!("{name}/{id}, offsets"), format!("{offsets:?}"));
+        served.insert(format!("{name}/{id}"), messages(raw, name, id)?);
+    }
+    Ok(served)
 }
 
 /// The number, the first offset and a hash of the messages of a partition.

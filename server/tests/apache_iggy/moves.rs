@@ -180,7 +180,9 @@ fn a_thousand_idle_partitions_move_node_by_node() {
         patience: 5 * support::deployment::LIMIT,
         ..Setup::new(3)
     };
-    let mut site = Site::start_with(&[Iggy; 3], "", setup);
+    // The manual's setting, without which Apache Iggy serves one partition a second.
+    let faster = "[partition]\ntransfer_served_cache_bytes_max = \"64 GiB\"\n";
+    let mut site = Site::start_with(&[Iggy; 3], faster, setup);
     let mut content = Content::new(&mut site);
     for (kind, count) in [(Durability::Replicated, 900), (Durability::Persisted, 100)] {
         let topic = kind.to_string();
